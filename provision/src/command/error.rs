@@ -100,6 +100,9 @@ pub(crate) struct CommandError {
     kind: ErrorKind,
     cause: Arc<dyn Error + Send + Sync>,
     hints: Vec<Hint>,
+    /// Whether a deployment that ends with this error must say how far it got: that nothing was changed, or, with exit
+    /// code 7, how to resume. The failures of hosts and the refusals of the planner need that note.
+    needs_progress_note: bool,
 }
 
 impl CommandError {
@@ -109,7 +112,18 @@ impl CommandError {
             kind,
             cause: Arc::from(cause.into()),
             hints: Vec::new(),
+            needs_progress_note: false,
         }
+    }
+
+    /// A failure in the work on the hosts of a cluster's file. It needs a progress note.
+    pub(crate) fn of_hosts(exit: Exit, cause: impl Into<String>) -> CommandError {
+        CommandError::new(ErrorKind::of_exit(exit), cause.into()).with_progress_note()
+    }
+
+    /// Like [`CommandError::of_hosts`], for one host.
+    pub(crate) fn on_host(host: impl fmt::Display, exit: Exit, cause: &str) -> CommandError {
+        CommandError::of_hosts(exit, format!("{host}: {cause}"))
     }
 
     pub(crate) fn failed(cause: impl Into<String>) -> CommandError {
@@ -138,16 +152,75 @@ impl CommandError {
         self.with_hints([hint])
     }
 
+    /// Leaves out the hints that the error already has, as when several hosts fail alike.
     pub(crate) fn with_hints(mut self, hints: impl IntoIterator<Item = Hint>) -> CommandError {
-        self.hints.extend(hints);
+        for hint in hints {
+            if !self.hints.contains(&hint) {
+                self.hints.push(hint);
+            }
+        }
         self
+    }
+
+    pub(crate) fn map_hints(self, change: impl FnMut(Hint) -> Hint) -> CommandError {
+        let hints = self.hints.into_iter().map(change).collect();
+        CommandError { hints, ..self }
+    }
+
+    /// Of the kind, only the exit code stays: the others describe the machine that runs the command.
+    pub(crate) fn with_progress_note(self) -> CommandError {
+        CommandError {
+            kind: ErrorKind::of_exit(self.exit()),
+            needs_progress_note: true,
+            ..self
+        }
+    }
+
+    pub(crate) fn without_progress_note(self) -> CommandError {
+        CommandError {
+            needs_progress_note: false,
+            ..self
+        }
+    }
+
+    pub(crate) fn needs_progress_note(&self) -> bool {
+        self.needs_progress_note
+    }
+
+    /// Adds a line to the cause, which becomes plain text.
+    pub(crate) fn and(self, line: impl fmt::Display) -> CommandError {
+        let cause: Box<dyn Error + Send + Sync> = format!("{}\n{line}", self.cause).into();
+        CommandError {
+            cause: cause.into(),
+            ..self
+        }
+    }
+
+    pub(crate) fn before_any_change(self) -> CommandError {
+        self.and("Nothing was changed.")
+    }
+
+    /// All values, or the causes and hints of all errors with the kind of the first.
+    pub(crate) fn collect<T>(
+        results: impl IntoIterator<Item = Result<T, CommandError>>,
+    ) -> Result<Vec<T>, CommandError> {
+        let (mut values, mut errors) = (Vec::new(), Vec::new());
+        for result in results {
+            match result {
+                Ok(value) => values.push(value),
+                Err(error) => errors.push(error),
+            }
+        }
+        let merge = |first: CommandError, other: CommandError| first.and(other.cause).with_hints(other.hints);
+        errors.into_iter().reduce(merge).map_or(Ok(values), Err)
     }
 
     pub(crate) fn with_kind(self, kind: ErrorKind) -> CommandError {
         CommandError { kind, ..self }
     }
 
-    /// Puts `context` before the cause, which becomes plain text. The kind and the hints stay.
+    /// Puts `context` before the cause, which becomes plain text. The kind and the hints stay, but no progress note
+    /// is needed.
     pub(crate) fn context(self, context: impl fmt::Display) -> CommandError {
         CommandError::new(self.kind, format!("{context}: {}", self.cause)).with_hints(self.hints)
     }

@@ -11,8 +11,8 @@ use super::file::DERIVED_KEYS;
 use super::file::settings::{Key, Settings};
 use super::history::{self, History};
 use super::remote::{Remote, Script};
-use super::{ClusterFile, DeployError, HostEntry};
-use crate::command::shell_command;
+use super::{ClusterFile, HostEntry};
+use crate::command::{CommandError, shell_command};
 use crate::host::state::State;
 use crate::output::StepStatus;
 use crate::paths;
@@ -28,7 +28,7 @@ struct Applied {
 
 /// Replaces the file's description of each member with its applied settings. The other hosts get those of the last
 /// deployment. Must run before the hosts are observed.
-pub(crate) fn keep(context: &mut Context<'_>) -> Result<(), DeployError> {
+pub(crate) fn keep(context: &mut Context<'_>) -> Result<(), CommandError> {
     let all = context.on_all("inspect", |remote, _| read(remote))?;
     let history = History::newest(all.iter().flatten().map(|applied| &applied.history), &context.file);
     let mut hosts = context.remotes.iter().zip(&all);
@@ -69,7 +69,7 @@ pub(crate) fn keep(context: &mut Context<'_>) -> Result<(), DeployError> {
 }
 
 /// `None` unless the host has been a member. One that an earlier attempt has only prepared must follow a corrected file.
-fn read(remote: &Remote) -> Result<Option<Applied>, DeployError> {
+fn read(remote: &Remote) -> Result<Option<Applied>, CommandError> {
     let state: State = remote.read_record(paths::STATE_FILE)?.unwrap_or_default();
     if state.cluster.is_none() && state.has_had_store != Some(true) {
         return Ok(None);

@@ -5,15 +5,14 @@ use std::collections::BTreeSet;
 use provision_base::text::pluralize;
 use serde_json::json;
 
-use super::DeployError;
 use super::context::Context;
 use super::execute::describe;
 use super::history::{History, is_about};
 use super::observe::{Host, SettingChange};
 use super::plan::Plan;
 use super::plan::applications::PHASE as CLIENTS;
-use crate::command::Hint;
 use crate::command::guard::{self, Consent, Loss};
+use crate::command::{CommandError, Hint};
 use crate::config::{protection, shared_ca_note, size_warning};
 use crate::deploy::remote::PlanWarning;
 use crate::exit_code::Exit;
@@ -26,14 +25,14 @@ pub(crate) fn require_consent(
     context: &Context<'_>,
     losses: &[Loss],
     given: &mut Vec<Consent>,
-) -> Result<(), DeployError> {
+) -> Result<(), CommandError> {
     guard::require_consent(losses, given, context.file.name.as_str(), context.output)
-        .map_err(|refusal| DeployError::of(&refusal))
+        .map_err(CommandError::with_progress_note)
 }
 
 /// Like [`require_consent`], for `--plan`, which never asks.
-pub(crate) fn require_flags(losses: &[Loss], given: &[Consent]) -> Result<(), DeployError> {
-    guard::require_flags(losses, given).map_err(|refusal| DeployError::of(&refusal))
+pub(crate) fn require_flags(losses: &[Loss], given: &[Consent]) -> Result<(), CommandError> {
+    guard::require_flags(losses, given).map_err(CommandError::with_progress_note)
 }
 
 /// `losses`, and one for each recorded deployment that the file undoes in a key that no other consent is about.
@@ -56,7 +55,7 @@ pub(crate) fn with_undone(context: &Context<'_>, hosts: &[Host], losses: &[Loss]
 }
 
 /// Compares the file with those that were deployed before. Fails if it names a new package that this machine lacks.
-pub(crate) fn show_history(context: &Context<'_>, hosts: &[Host]) -> Result<(), DeployError> {
+pub(crate) fn show_history(context: &Context<'_>, hosts: &[Host]) -> Result<(), CommandError> {
     let file = &context.file;
     let history = History::newest(hosts.iter().map(|host| &host.history), file);
     if !context.keeps_settings() {
@@ -78,7 +77,7 @@ pub(crate) fn show_history(context: &Context<'_>, hosts: &[Host]) -> Result<(), 
                 .last()
                 .map(hint)
                 .into_iter()
-                .fold(error.clone(), DeployError::hint));
+                .fold(error.clone(), CommandError::hint));
         }
         if file.packages.iter().any(|path| path.exists()) {
             context.warn("package", &format!("{error}. The hosts keep their version"));
@@ -134,7 +133,7 @@ pub(crate) fn show_plan(
     plan: &Plan<'_>,
     client_steps: &[(String, String)],
     consents: &[Consent],
-) -> Result<Exit, DeployError> {
+) -> Result<Exit, CommandError> {
     let output = context.output;
     show_settings(context, hosts);
     let mut count = 0;

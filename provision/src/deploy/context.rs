@@ -11,11 +11,11 @@ use super::remote::{
     ControlDir, Format, HeldSession, LONG_LIMIT, Package, Presence, Progress, Remote, Script, Session,
 };
 use super::secrets::SecretsDir;
-use super::{ClusterFile, DeployError, HostEntry, image_defaults};
+use super::{ClusterFile, HostEntry, image_defaults};
 use crate::client::parallel_map;
 use crate::clock;
 use crate::command::locks::Lock;
-use crate::command::{Hint, shell_command};
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{TimeSpan, quorum};
 use crate::diagnosis::{Condition, Member, Observation};
 use crate::exit_code::Exit;
@@ -90,7 +90,7 @@ pub(crate) struct Context<'a> {
     /// What is known about those hosts, for the diagnosis.
     pub(crate) absent_members: Vec<Member>,
     /// Why the packages of the file cannot be used. The hosts then keep their version.
-    pub(crate) package_error: Option<DeployError>,
+    pub(crate) package_error: Option<CommandError>,
     session: Arc<Session>,
 }
 
@@ -129,9 +129,10 @@ impl Options {
 
 impl<'a> Context<'a> {
     /// Prepares the connections, for a command that handles the failure of each host itself.
-    pub(crate) fn new(file: ClusterFile, options: Options, output: &'a Output) -> Result<Context<'a>, DeployError> {
-        let control = ControlDir::create(file.ssh_config.clone())
-            .map_err(|error| DeployError::new(Exit::Failed, format!("cannot create a directory in /tmp: {error}")))?;
+    pub(crate) fn new(file: ClusterFile, options: Options, output: &'a Output) -> Result<Context<'a>, CommandError> {
+        let control = ControlDir::create(file.ssh_config.clone()).map_err(|error| {
+            CommandError::of_hosts(Exit::Failed, format!("cannot create a directory in /tmp: {error}"))
+        })?;
         let session = Arc::new(Session {
             control,
             lock_timeout: options.takes_locks.then_some(options.wait.as_duration()),
@@ -166,7 +167,7 @@ impl<'a> Context<'a> {
     }
 
     /// Logs in to all hosts, and chooses their packages. A run that changes them waits until no other does.
-    pub(crate) fn open(file: ClusterFile, options: Options, output: &'a Output) -> Result<Context<'a>, DeployError> {
+    pub(crate) fn open(file: ClusterFile, options: Options, output: &'a Output) -> Result<Context<'a>, CommandError> {
         let mut context = Context::new(file, options, output)?;
         let packages = context.read_packages().unwrap_or_else(|error| {
             context.package_error = Some(error);
@@ -190,7 +191,7 @@ impl<'a> Context<'a> {
         Ok(context)
     }
 
-    fn log_in(&mut self, packages: &[Package]) -> Result<(), DeployError> {
+    fn log_in(&mut self, packages: &[Package]) -> Result<(), CommandError> {
         let mut probes = self.on_all("connect", |remote, progress| {
             progress("logging in");
             let keeps_version = self.options.packages == PackageUse::WhereMissing;
@@ -237,8 +238,8 @@ impl<'a> Context<'a> {
             .filter(|_| lacks_package)
             .cloned()
             .chain(failures.into_iter().map(|(_, error)| error));
-        let mut error = match DeployError::collect(errors.map(Err::<(), _>)) {
-            Ok(_) => DeployError::new(Exit::BadConfiguration, "all hosts are skipped"),
+        let mut error = match CommandError::collect(errors.map(Err::<(), _>)) {
+            Ok(_) => CommandError::of_hosts(Exit::BadConfiguration, "all hosts are skipped"),
             Err(error) => error,
         };
         let unreachable = probes
@@ -271,7 +272,7 @@ impl<'a> Context<'a> {
     }
 
     /// Gives the hosts for which this machine has no package that of another host, and updates their `probes`.
-    fn borrow_packages(&self, format: Format, probes: &mut [(Arc<Remote>, Result<(), DeployError>)]) {
+    fn borrow_packages(&self, format: Format, probes: &mut [(Arc<Remote>, Result<(), CommandError>)]) {
         for lender in &self.remotes {
             let machine = lender.machine();
             let is_borrower = |remote: &Arc<Remote>| remote.machine().wants(format, &machine.architecture);
@@ -300,16 +301,16 @@ impl<'a> Context<'a> {
         self.file.path.display().to_string()
     }
 
-    fn read_packages(&self) -> Result<Vec<Package>, DeployError> {
+    fn read_packages(&self) -> Result<Vec<Package>, CommandError> {
         match self.options.packages {
             PackageUse::None => Ok(Vec::new()),
             PackageUse::WhereMissing | PackageUse::Install => {
-                DeployError::collect(self.file.packages.iter().map(|path| Package::read(path)))
+                CommandError::collect(self.file.packages.iter().map(|path| Package::read(path)))
             }
         }
     }
 
-    fn refuse_same_machine(&self) -> Result<(), DeployError> {
+    fn refuse_same_machine(&self) -> Result<(), CommandError> {
         for (position, remote) in self.remotes.iter().enumerate() {
             let is_same = |other: &&Arc<Remote>| other.machine().boot == remote.machine().boot;
             if let Some(other) = self.remotes[..position].iter().find(is_same) {
@@ -324,7 +325,7 @@ impl<'a> Context<'a> {
     }
 
     /// Returns whether it has waited for another run.
-    fn lock_run(&mut self) -> Result<bool, DeployError> {
+    fn lock_run(&mut self) -> Result<bool, CommandError> {
         Lock::Deploy.assert_declared();
         let has_waited = Cell::new(false);
         let on_wait = |line: &str| {
@@ -359,10 +360,10 @@ impl<'a> Context<'a> {
     pub(crate) fn on_all<T: Send>(
         &self,
         phase: &str,
-        work: impl Fn(&Arc<Remote>, Progress<'_>) -> Result<T, DeployError> + Sync,
-    ) -> Result<Vec<T>, DeployError> {
+        work: impl Fn(&Arc<Remote>, Progress<'_>) -> Result<T, CommandError> + Sync,
+    ) -> Result<Vec<T>, CommandError> {
         let table = self.output.progress_table(phase);
-        DeployError::collect(parallel_map(&self.remotes, |remote| {
+        CommandError::collect(parallel_map(&self.remotes, |remote| {
             let row = table.row(remote.name());
             work(remote, &|text| row.show(text))
         }))
@@ -440,14 +441,14 @@ impl<'a> Context<'a> {
 }
 
 /// The member of a host whose state could not be read because of `error`.
-pub(crate) fn member_without_report(remote: &Remote, error: &DeployError) -> Member {
+pub(crate) fn member_without_report(remote: &Remote, error: &CommandError) -> Member {
     let condition = match remote.machine().presence {
         Presence::Bare => return Member::observed(remote.name(), Observation::default()),
         Presence::Unreachable => Condition::Unreachable,
-        Presence::Unknown | Presence::Unsuitable | Presence::Usable => Condition::Unknown(error.problems.join("; ")),
+        Presence::Unknown | Presence::Unsuitable | Presence::Usable => Condition::Unknown(error.cause().to_string()),
     };
     Member {
-        host_error: Some((Exit::Unhealthy, error.problems.join("; "))),
+        host_error: Some((Exit::Unhealthy, error.cause().to_string())),
         ..Member::unobserved(remote.name(), condition, Some(remote.login()))
     }
 }

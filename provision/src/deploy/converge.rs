@@ -6,10 +6,10 @@ use super::observe::{Host, RecoveryRecord, find_backups, observe};
 use super::plan::applications::{self, AccessPlan, PHASE as CLIENTS};
 use super::plan::{self, Action, CaIdentity, Intent, Plan};
 use super::remote::Request;
-use super::{DeployError, confirm, execute, monitoring};
+use super::{confirm, execute, monitoring};
 use crate::command::guard::Consent;
 use crate::command::rerun::same_command;
-use crate::command::{CommandError, Hint, shell_command};
+use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 
@@ -60,7 +60,7 @@ impl Run {
         })
     }
 
-    pub(crate) fn observe(&mut self, context: &Context<'_>) -> Result<Vec<Host>, DeployError> {
+    pub(crate) fn observe(&mut self, context: &Context<'_>) -> Result<Vec<Host>, CommandError> {
         let hosts = observe(context)?;
         if !std::mem::replace(&mut self.has_shown_history, true) {
             confirm::show_history(context, &hosts)?;
@@ -71,23 +71,19 @@ impl Run {
 
 /// Adds to a failure how the operator continues.
 pub(crate) fn with_next_step(context: &Context<'_>, failure: CommandError) -> CommandError {
-    let error = match failure.downcast_ref::<DeployError>() {
-        Some(error) => error.clone().with_hints(failure.hints().to_vec()),
-        // A refusal names its own next step. The hosts have at most been prepared for a comparison.
-        None if context.changes() == 0 || matches!(failure.exit(), Exit::BadConfiguration | Exit::RefusedForSafety) => {
-            return failure;
-        }
-        None => DeployError::of(&failure),
-    };
-    if context.changes() == 0 {
-        return error.before_any_change().into();
+    let has_begun = context.changes() > 0;
+
+    // A refusal names its own next step. The hosts have at most been prepared for a comparison.
+    let is_refusal = matches!(failure.exit(), Exit::BadConfiguration | Exit::RefusedForSafety);
+    if !failure.needs_progress_note() && (!has_begun || is_refusal) {
+        return failure;
+    }
+
+    if !has_begun {
+        return failure.before_any_change();
     }
     let next = Hint::run("once the cause is fixed, this resumes from here", same_command());
-    DeployError {
-        exit: Exit::PartlyDone,
-        ..error.hint(next)
-    }
-    .into()
+    failure.with_kind(ErrorKind::PartlyDone).hint(next)
 }
 
 pub(crate) fn converge(context: &Context<'_>, run: &mut Run) -> Result<Exit, CommandError> {
@@ -95,13 +91,7 @@ pub(crate) fn converge(context: &Context<'_>, run: &mut Run) -> Result<Exit, Com
         let hosts = run.observe(context)?;
         let plan = plan_round(context, run, &hosts)?;
         let client_steps = preview_clients(context, &hosts, &plan)?;
-        return Ok(confirm::show_plan(
-            context,
-            &hosts,
-            &plan,
-            &client_steps,
-            &run.intent.consents,
-        )?);
+        return confirm::show_plan(context, &hosts, &plan, &client_steps, &run.intent.consents);
     }
 
     let hosts = converge_members(context, run)?;
@@ -141,11 +131,9 @@ pub(crate) fn converge_members(context: &Context<'_>, run: &mut Run) -> Result<V
         previous_steps = steps;
     }
     let text = "the hosts still differ from the file after all steps were done";
-    Err(DeployError::new(Exit::PartlyDone, text)
-        .hint(Hint::text(
-            "check whether another tool changes them; --plan shows what remains",
-        ))
-        .into())
+    Err(CommandError::of_hosts(Exit::PartlyDone, text).hint(Hint::text(
+        "check whether another tool changes them; --plan shows what remains",
+    )))
 }
 
 fn plan_round<'a>(context: &Context<'_>, run: &mut Run, hosts: &'a [Host]) -> Result<Plan<'a>, CommandError> {
@@ -175,14 +163,14 @@ fn plan_round<'a>(context: &Context<'_>, run: &mut Run, hosts: &'a [Host]) -> Re
     Ok(plan)
 }
 
-fn plan_access<'a>(context: &Context<'_>, hosts: &'a [Host], plan: &Plan<'a>) -> Result<AccessPlan<'a>, DeployError> {
+fn plan_access<'a>(context: &Context<'_>, hosts: &'a [Host], plan: &Plan<'a>) -> Result<AccessPlan<'a>, CommandError> {
     if context.keeps_settings() {
         return Ok(applications::plan_for_recovery(&context.file, hosts, plan.signer));
     }
     applications::plan(&context.file, hosts, plan.signer)
 }
 
-fn execute_round(context: &Context<'_>, run: &Run, hosts: &[Host], plan: &Plan<'_>) -> Result<(), DeployError> {
+fn execute_round(context: &Context<'_>, run: &Run, hosts: &[Host], plan: &Plan<'_>) -> Result<(), CommandError> {
     // A file that fails the checks is not recorded, so going back from it needs no consent.
     let check_count = plan
         .steps
@@ -223,7 +211,7 @@ pub(crate) fn preview_clients<'a>(
     context: &Context<'_>,
     hosts: &'a [Host],
     plan: &Plan<'a>,
-) -> Result<Vec<(String, String)>, DeployError> {
+) -> Result<Vec<(String, String)>, CommandError> {
     let changes = plan_access(context, hosts, plan)?.changes;
     let credentials = execute::Credentials::new(context, hosts, plan.signer);
     let renewals = credentials

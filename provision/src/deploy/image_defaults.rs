@@ -5,15 +5,16 @@
 
 use std::sync::Arc;
 
+use super::HostEntry;
 use super::context::Context;
 use super::file::settings::Settings;
 use super::remote::{Remote, Script};
-use super::{DeployError, HostEntry};
+use crate::command::CommandError;
 use crate::config::clients;
 use crate::paths::IMAGE_LAYERS;
 
 /// Reads the defaults, and adds them to the entries of the file and of the connections.
-pub(super) fn apply(context: &mut Context<'_>) -> Result<(), DeployError> {
+pub(super) fn apply(context: &mut Context<'_>) -> Result<(), CommandError> {
     let all = context.on_all("connect", |remote, _| Ok(read(remote)))?;
     let has_clients = !context.file.clients.is_empty();
 
@@ -42,7 +43,7 @@ pub(super) fn apply(context: &mut Context<'_>) -> Result<(), DeployError> {
     Ok(())
 }
 
-fn read(remote: &Remote) -> Result<Settings, DeployError> {
+fn read(remote: &Remote) -> Result<Settings, CommandError> {
     let printed = remote.run(&Script::ReadLayers(IMAGE_LAYERS))?;
     let fields = Vec::from_iter(printed.split('\0'));
     let mut files = Vec::from_iter(fields.chunks_exact(2).map(|file| (file[0], file[1])));
@@ -58,7 +59,7 @@ fn read(remote: &Remote) -> Result<Settings, DeployError> {
     Ok(defaults)
 }
 
-pub(super) fn complete(entry: &HostEntry, defaults: &Settings, has_clients: bool) -> Result<HostEntry, DeployError> {
+pub(super) fn complete(entry: &HostEntry, defaults: &Settings, has_clients: bool) -> Result<HostEntry, CommandError> {
     let settings = defaults.clone().merged(&entry.settings);
     let contradiction = |why: &str| {
         let text = format!("the file does not fit the settings of its image, in {IMAGE_LAYERS}: {why}");
@@ -78,6 +79,6 @@ pub(super) fn complete(entry: &HostEntry, defaults: &Settings, has_clients: bool
     })
 }
 
-fn invalid(host: &str, problem: &str) -> DeployError {
-    DeployError::on(host, crate::exit_code::Exit::BadConfiguration, problem)
+fn invalid(host: &str, problem: &str) -> CommandError {
+    CommandError::on_host(host, crate::exit_code::Exit::BadConfiguration, problem)
 }

@@ -12,7 +12,6 @@ pub(crate) mod commands;
 pub(crate) mod confirm;
 pub(crate) mod context;
 pub(crate) mod converge;
-mod error;
 pub(crate) mod execute;
 mod file;
 pub(crate) mod history;
@@ -26,7 +25,6 @@ mod secrets;
 pub(crate) mod situation;
 mod starter;
 
-pub(crate) use error::DeployError;
 pub(crate) use file::listeners::{KEYS_OF_CLUSTER_FILE, is_default_of_cluster_file};
 pub(crate) use file::{ClusterFile, HostEntry};
 pub(crate) use remote::{LONG_LIMIT, SHORT_LIMIT};

@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 
 use crate::client::parallel_map;
 use crate::command::CommandError;
-use crate::deploy::DeployError;
 use crate::deploy::context::{Context, LOCK_TIMEOUT, Options};
 use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::inspect;
@@ -25,7 +24,7 @@ pub(super) const PHASE: &str = "hosts";
 pub(super) const WAITING_FOR_ALL: &str = "waiting until every host has responded";
 
 /// The name of a host, and the result of the command there.
-pub(crate) type HostReply = (String, Result<Reply, DeployError>);
+pub(crate) type HostReply = (String, Result<Reply, CommandError>);
 
 /// Runs `provision` with `arguments` on all hosts in parallel. A host that needs longer than `limit` has failed.
 pub(crate) fn collect(
@@ -123,7 +122,7 @@ pub(crate) fn run_in_turn(call: &ClusterCall<'_>, scope: Scope, output: &Output)
         host.probe(&[])?;
         // Without an answer, only the order of the hosts suffers.
         let state = (scope != Scope::Each).then(|| inspect(host, &|_| {}).ok());
-        Ok::<_, DeployError>(state.flatten().unwrap_or_default())
+        Ok::<_, CommandError>(state.flatten().unwrap_or_default())
     });
     bar.clear();
     let mut hosts: Vec<_> = context.remotes.iter().zip(states).collect();
@@ -185,7 +184,7 @@ struct Results {
 
 impl Results {
     /// With `--json`, prints the host's events with the key `host`.
-    fn add(&mut self, name: String, reply: Result<Reply, DeployError>, output: &Output) -> Exit {
+    fn add(&mut self, name: String, reply: Result<Reply, CommandError>, output: &Output) -> Exit {
         let mut result = Value::Null;
         let exit = exit_of(&reply);
         match reply {
@@ -229,7 +228,7 @@ fn summary(exits: &[(String, Exit)]) -> String {
     format!("Summary: {}.", parts.join("; "))
 }
 
-pub(crate) fn exit_of(reply: &Result<Reply, DeployError>) -> Exit {
+pub(crate) fn exit_of(reply: &Result<Reply, CommandError>) -> Exit {
     reply
         .as_ref()
         .map_or(Exit::Unhealthy, |reply| Exit::from_code(reply.code))

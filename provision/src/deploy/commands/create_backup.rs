@@ -9,7 +9,6 @@ use serde_json::json;
 use crate::backup::commands::create::{CreateArguments, SavedBackup};
 use crate::backup::hash_file;
 use crate::command::{CommandError, Hint};
-use crate::deploy::DeployError;
 use crate::deploy::context::{Context, Options};
 use crate::deploy::file::ClusterFile;
 use crate::deploy::remote::{Remote, Request};
@@ -34,8 +33,8 @@ pub(crate) fn run(path: &Path, arguments: &CreateArguments, output: &Output) -> 
         let saved = match created {
             Ok(saved) => saved,
             Err(error) => {
-                problems.extend(error.problems);
-                hints.extend(error.hints);
+                problems.push(error.cause().to_string());
+                hints.extend_from_slice(error.hints());
                 continue;
             }
         };
@@ -63,15 +62,10 @@ pub(crate) fn run(path: &Path, arguments: &CreateArguments, output: &Output) -> 
         output.result(json!({ "host": name, "backup": saved.backup, "file": arguments.out }));
         return Ok(Exit::Done);
     }
-    Err(DeployError {
-        exit: Exit::Failed,
-        problems,
-        hints,
-    }
-    .into())
+    Err(CommandError::of_hosts(Exit::Failed, problems.join("\n")).with_hints(hints))
 }
 
-fn create(host: &Remote, arguments: &CreateArguments) -> Result<SavedBackup, DeployError> {
+fn create(host: &Remote, arguments: &CreateArguments) -> Result<SavedBackup, CommandError> {
     host.probe(&[])?;
     let saved: SavedBackup = host
         .send(Request::CreateBackup {
@@ -108,8 +102,7 @@ fn fetch(host: &Remote, saved: &SavedBackup, out: &Path) -> Result<(), CommandEr
     if download().map_err(file_error("fetch", part.display()))? != saved.backup.sha256 {
         return Err(host
             .error(Exit::VerificationFailed, "the snapshot was damaged on the way")
-            .hint(Hint::text("run the command again"))
-            .into());
+            .hint(Hint::text("run the command again")));
     }
     std::fs::rename(&part, out).map_err(file_error("rename to", out.display()))?;
     Ok(sync_parent(out)?)

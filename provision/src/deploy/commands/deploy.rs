@@ -7,10 +7,10 @@ use clap::Args;
 use crate::command::guard::Consent;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ClusterId, StoragePrefix, TimeSpan};
+use crate::deploy::ClusterFile;
 use crate::deploy::context::{AbsentHosts, Context, DEFAULT_TRIAL, DEFAULT_WAIT, Options, PackageUse, UpgradeOptions};
 use crate::deploy::converge::{Run, converge, with_next_step};
 use crate::deploy::plan::Intent;
-use crate::deploy::{ClusterFile, DeployError};
 use crate::exit_code::Exit;
 use crate::output::Output;
 
@@ -96,7 +96,7 @@ impl DeployArguments {
     pub(crate) fn open<'a>(&self, output: &'a Output) -> Result<(Context<'a>, Run), CommandError> {
         let file = ClusterFile::read(self.file_and_source()?.0)?;
         check_names(&file, self)?;
-        let context = Context::open(file, self.options(), output).map_err(DeployError::before_any_change)?;
+        let context = Context::open(file, self.options(), output).map_err(CommandError::before_any_change)?;
         Ok((context, Run::new(self.intent(), self.plan)))
     }
 

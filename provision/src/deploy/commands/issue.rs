@@ -7,7 +7,6 @@ use std::path::Path;
 use crate::client::parallel_map;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{LeafRole, TlsMode};
-use crate::deploy::DeployError;
 use crate::deploy::context::{Context, Options};
 use crate::deploy::converge::Run;
 use crate::deploy::execute::{Credentials, sign};
@@ -39,7 +38,7 @@ pub(crate) fn run(path: &Path, request: &IssueArguments, output: &Output) -> Res
         let roles: Vec<LeafRole> = requests.iter().map(|it| it.role).collect();
         let flags = request.for_signer();
         let flags: Vec<&str> = ca_flag.into_iter().chain(flags.iter().map(String::as_str)).collect();
-        Ok(sign(&signer.remote, &roles, &flags)?)
+        sign(&signer.remote, &roles, &flags)
     })
 }
 
@@ -62,12 +61,10 @@ fn find_signer(mut context: Context<'_>) -> Result<(Host, Option<&'static str>),
         .or(signing_host(&hosts))
     else {
         let text = "no reachable host has the cluster's CA";
-        return Err(DeployError::new(Exit::Failed, text)
-            .hint(Hint::run(
-                "if its host is lost, this names the next step",
-                shell_command!["provision", "deploy", context.file_argument()],
-            ))
-            .into());
+        return Err(CommandError::of_hosts(Exit::Failed, text).hint(Hint::run(
+            "if its host is lost, this names the next step",
+            shell_command!["provision", "deploy", context.file_argument()],
+        )));
     };
     let ca_flag = Credentials::new(&context, &hosts, Some(signer)).and_then(|it| it.ca_flag());
     Ok((signer.clone(), ca_flag))

@@ -12,6 +12,7 @@ use crate::clock::{self, Deadline};
 use crate::command::guard::{self, Consent, Loss};
 use crate::command::rerun::same_command;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
+use crate::deploy::confirm;
 use crate::deploy::context::{AbsentHosts, Context, Options};
 use crate::deploy::converge::Run;
 use crate::deploy::execute::{self, Credentials, read_authority_file, write_authority_file};
@@ -19,7 +20,6 @@ use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::{Host, observe};
 use crate::deploy::plan::rotation::{self, Next};
 use crate::deploy::remote::{Readers, Request, Script};
-use crate::deploy::{DeployError, confirm};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
 use crate::pki::commands::rotate::RotateArguments;
@@ -59,18 +59,16 @@ pub(crate) fn run(path: &Path, request: &RotateArguments, output: &Output) -> Re
     match rotator.run() {
         // Exit code 7 would invite a second rotation.
         Err(error) if rotator.is_done => {
-            let error = DeployError::of(&error.with_kind(ErrorKind::Failed)).and("The CA is replaced.");
+            let error = error.with_kind(ErrorKind::Failed).and("The CA is replaced.");
             let deploy = shell_command!["provision", "deploy", context.file_argument()];
-            Err(error.hint(Hint::run("to get the new files, run", deploy)).into())
+            Err(error.hint(Hint::run("to get the new files, run", deploy)))
         }
         Err(error) if context.changes() > 0 => {
-            let error = DeployError::of(&error.with_kind(ErrorKind::PartlyDone)).and("Old keys may still work.");
-            Err(error
-                .hint(Hint::run(
-                    "once the cause is fixed, the same command resumes",
-                    same_command(),
-                ))
-                .into())
+            let error = error.with_kind(ErrorKind::PartlyDone).and("Old keys may still work.");
+            Err(error.hint(Hint::run(
+                "once the cause is fixed, the same command resumes",
+                same_command(),
+            )))
         }
         result => result,
     }
@@ -120,15 +118,13 @@ impl Rotator<'_> {
             }
         }
         let text = "the hosts do not keep their new certificates";
-        Err(DeployError::new(Exit::PartlyDone, text)
-            .hint(Hint::run(
-                "see",
-                shell_command!["provision", "status", "--cluster", self.context.file_argument()],
-            ))
-            .into())
+        Err(CommandError::of_hosts(Exit::PartlyDone, text).hint(Hint::run(
+            "see",
+            shell_command!["provision", "status", "--cluster", self.context.file_argument()],
+        )))
     }
 
-    fn send(&self, host: &Host, request: Request<'_>) -> Result<(), DeployError> {
+    fn send(&self, host: &Host, request: Request<'_>) -> Result<(), CommandError> {
         execute::send_until_unlocked(self.context, &host.remote, request, &|_| {})?
             .success()
             .map(drop)
@@ -159,7 +155,7 @@ impl Rotator<'_> {
         Ok(())
     }
 
-    fn distribute(&self, signer: &Host, hosts: &[&Host]) -> Result<(), DeployError> {
+    fn distribute(&self, signer: &Host, hosts: &[&Host]) -> Result<(), CommandError> {
         let ca = read_authority_file(signer, "next.key")?;
         for host in hosts {
             let path = CertDir::for_host(&host.spec().tls).bundle_path();
@@ -202,7 +198,7 @@ impl Rotator<'_> {
         }
     }
 
-    fn switch(&mut self, hosts: &[Host], signer: &Host, rotation: &Rotation) -> Result<(), DeployError> {
+    fn switch(&mut self, hosts: &[Host], signer: &Host, rotation: &Rotation) -> Result<(), CommandError> {
         // The backup records the new CA, so that no later restore or repair takes a copy of the old one for current.
         if signer.spec().backup.enabled {
             match signer.remote.run(&Script::RunBackupUnit) {
@@ -230,7 +226,7 @@ impl Rotator<'_> {
         )
     }
 
-    fn install_key(&mut self, signer: &Host) -> Result<(), DeployError> {
+    fn install_key(&mut self, signer: &Host) -> Result<(), CommandError> {
         self.context.count_change();
         write_authority_file(signer, "ca.key", &read_authority_file(signer, "next.key")?.key_pem())?;
         execute::save_ca(self.context, signer)?;
@@ -241,7 +237,7 @@ impl Rotator<'_> {
     }
 
     /// Takes the remaining steps on the signing host, and lets the others follow each.
-    fn complete(&mut self, hosts: &[Host], signer: &Host, rotation: &Rotation) -> Result<(), DeployError> {
+    fn complete(&mut self, hosts: &[Host], signer: &Host, rotation: &Rotation) -> Result<(), CommandError> {
         self.context.count_change();
         let others: Vec<&Host> = rotation::members(hosts)
             .into_iter()
@@ -268,11 +264,8 @@ impl Rotator<'_> {
             match outcome.exit {
                 Exit::PartlyDone | Exit::Deferred if has_time => std::thread::sleep(POLL_INTERVAL),
                 Exit::PartlyDone => {
-                    return Err(DeployError {
-                        exit: Exit::PartlyDone,
-                        problems: pending.into_iter().map(|step| step.detail).collect(),
-                        hints: Vec::new(),
-                    });
+                    let details: Vec<String> = pending.into_iter().map(|step| step.detail).collect();
+                    return Err(CommandError::of_hosts(Exit::PartlyDone, details.join("\n")));
                 }
                 _ => break outcome.success().map(drop)?,
             }
@@ -309,7 +302,7 @@ impl Rotator<'_> {
     }
 }
 
-fn write_rotation(signer: &Host, rotation: &Rotation) -> Result<(), DeployError> {
+fn write_rotation(signer: &Host, rotation: &Rotation) -> Result<(), CommandError> {
     let text = serde_json::to_string_pretty(rotation).expect("it can be serialized");
     write_authority_file(signer, "rotation.json", &text)
 }

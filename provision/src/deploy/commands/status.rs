@@ -14,7 +14,7 @@ use crate::deploy::context::{Context, member_without_report};
 use crate::deploy::history::{self, History};
 use crate::deploy::observe::inspect;
 use crate::deploy::remote::{Remote, Reply};
-use crate::deploy::{ClusterFile, DeployError, situation};
+use crate::deploy::{ClusterFile, situation};
 use crate::diagnosis::{Member, Observation, Situation};
 use crate::exit_code::Exit;
 use crate::output::Output;
@@ -63,7 +63,7 @@ pub(crate) fn collect(path: &Path, limit: Duration, output: &Output) -> Result<C
     })
 }
 
-fn member(host: &Remote, reply: &Reply) -> Result<Member, DeployError> {
+fn member(host: &Remote, reply: &Reply) -> Result<Member, CommandError> {
     let events: Vec<Value> = reply.stdout.lines().flat_map(str::parse).collect();
     let result = events.last().map_or(&Value::Null, |last| &last["result"]);
 

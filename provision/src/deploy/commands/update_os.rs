@@ -7,8 +7,7 @@ use provision_base::package_manager::PackageManager;
 use serde_json::json;
 
 use crate::clock::{self, Deadline};
-use crate::command::{CommandError, Hint};
-use crate::deploy::DeployError;
+use crate::command::{CommandError, ErrorKind, Hint};
 use crate::deploy::context::{Context, LOCK_TIMEOUT, Options};
 use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::{HostState, inspect};
@@ -30,23 +29,23 @@ pub(crate) fn run(call: &ClusterCall<'_>, is_plan: bool, output: &Output) -> Res
         ..Options::changing()
     };
     let context = Context::open(ClusterFile::read(call.file)?, options, output)?;
-    DeployError::collect(context.remotes.iter().map(|host| require_apt(host)))
-        .map_err(DeployError::before_any_change)?;
+    CommandError::collect(context.remotes.iter().map(|host| require_apt(host)))
+        .map_err(CommandError::before_any_change)?;
 
     let mut hosts = context.on_all("inspect", |host, progress| Ok((host.clone(), inspect(host, progress)?)))?;
     let health = hosts.iter().map(|(host, state)| match unhealthy(state) {
         Some(why) if !is_plan => Err(host.error(Exit::Unhealthy, &format!("{why}, so no host was updated"))),
         _ => Ok(()),
     });
-    DeployError::collect(health)?;
+    CommandError::collect(health)?;
     hosts.sort_by_key(|(_, state)| state.is_leader());
 
     let (mut results, mut exit, mut has_changed) = (BTreeMap::new(), Exit::Done, false);
     for (host, before) in hosts {
         let name = host.entry.name.as_str();
-        let stop = |has_changed: bool, mut error: DeployError| {
+        let stop = |has_changed: bool, mut error: CommandError| {
             if has_changed {
-                error.exit = Exit::PartlyDone;
+                error = error.with_kind(ErrorKind::PartlyDone);
             }
             error
                 .and("The remaining hosts were not updated.")
@@ -76,7 +75,7 @@ pub(crate) fn run(call: &ClusterCall<'_>, is_plan: bool, output: &Output) -> Res
             drop(row);
             // A host that has fallen back earlier must not block all later updates.
             if let Some(problem) = after.kernel_problem.filter(|_| before.kernel_problem.is_none()) {
-                return Err(stop(true, host.error(Exit::Unhealthy, &problem)).into());
+                return Err(stop(true, host.error(Exit::Unhealthy, &problem)));
             }
             let text = "rebooted, and all members are healthy";
             context.show_timed(StepStatus::Ok, name, PHASE, text, Some(start_time.elapsed()));
@@ -88,7 +87,7 @@ pub(crate) fn run(call: &ClusterCall<'_>, is_plan: bool, output: &Output) -> Res
 }
 
 /// In a mixed cluster, the run would otherwise stop halfway.
-fn require_apt(host: &Remote) -> Result<(), DeployError> {
+fn require_apt(host: &Remote) -> Result<(), CommandError> {
     if host.machine().package_manager == PackageManager::Apt {
         return Ok(());
     }
@@ -108,7 +107,7 @@ fn unhealthy(state: &HostState) -> Option<String> {
 }
 
 /// Waits until the host has another boot id, and all members are healthy.
-fn wait_for_reboot(host: &Remote, progress: Progress<'_>) -> Result<HostState, DeployError> {
+fn wait_for_reboot(host: &Remote, progress: Progress<'_>) -> Result<HostState, CommandError> {
     let (old_boot, deadline) = (host.machine().boot, Deadline::within(REBOOT_TIMEOUT));
     progress("waiting for the reboot");
     loop {

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use super::{RETRY_PAUSE, Task};
 use crate::clock::Deadline;
-use crate::command::Failure;
+use crate::command::{CommandError, Failure};
 use crate::config::LeafRole;
-use crate::deploy::DeployError;
 use crate::deploy::context::Context;
 use crate::deploy::observe::Host;
 use crate::deploy::remote::{Readers, Remote, Request, Script};
@@ -21,17 +20,17 @@ use crate::pki::{CertDir, CertificateAuthority};
 const SIGNER_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Task<'_> {
-    pub(super) fn restore_ca(&self) -> Result<(), DeployError> {
+    pub(super) fn restore_ca(&self) -> Result<(), CommandError> {
         let secrets = &self.context.secrets;
         let Some(ca) = secrets.ca().map_err(|error| failed(&error))? else {
             let text = format!("{} was removed meanwhile", secrets.ca_path().display());
-            return Err(DeployError::new(Exit::Failed, text));
+            return Err(CommandError::of_hosts(Exit::Failed, text));
         };
         write_authority_file(self.host, "ca.key", &ca.key_pem())
     }
 
     /// Creates a token for the host's names, uses it, and revokes it.
-    pub(super) fn get_certificates(&self, signer: &Host) -> Result<(), DeployError> {
+    pub(super) fn get_certificates(&self, signer: &Host) -> Result<(), CommandError> {
         let names = &self.host.state.pki.names;
         let created: CreatedToken = signer
             .remote
@@ -44,7 +43,7 @@ impl Task<'_> {
         };
         let deadline = Deadline::within(SIGNER_TIMEOUT);
         let mut joined = self.send(request);
-        while joined.as_ref().is_err_and(|error| error.exit == Exit::Failed) && !deadline.remaining().is_zero() {
+        while joined.as_ref().is_err_and(|error| error.exit() == Exit::Failed) && !deadline.remaining().is_zero() {
             std::thread::sleep(RETRY_PAUSE);
             joined = self.send(request);
         }
@@ -61,7 +60,7 @@ fn authority_path(host: &Host, name: &str) -> String {
 }
 
 /// Writes a file beside the CA's key, for root only.
-pub(crate) fn write_authority_file(host: &Host, name: &str, text: &str) -> Result<(), DeployError> {
+pub(crate) fn write_authority_file(host: &Host, name: &str, text: &str) -> Result<(), CommandError> {
     for (path, mode) in [
         (host.spec().tls.dir.as_str(), "0750"),
         (&authority_path(host, ""), "0700"),
@@ -71,14 +70,14 @@ pub(crate) fn write_authority_file(host: &Host, name: &str, text: &str) -> Resul
     host.remote.write_file(&authority_path(host, name), text, Readers::None)
 }
 
-pub(crate) fn read_authority_file(host: &Host, name: &str) -> Result<CertificateAuthority, DeployError> {
+pub(crate) fn read_authority_file(host: &Host, name: &str) -> Result<CertificateAuthority, CommandError> {
     let path = authority_path(host, name);
     let text = host.remote.run(&Script::ReadFile(&path))?;
     CertificateAuthority::read(None, &text).map_err(|why| host.remote.error(Exit::Failed, &format!("{path}: {why}")))
 }
 
 /// Copies the CA from the host that has it, unless the operator's machine has this one or wants none.
-pub(crate) fn save_ca(context: &Context<'_>, host: &Host) -> Result<(), DeployError> {
+pub(crate) fn save_ca(context: &Context<'_>, host: &Host) -> Result<(), CommandError> {
     if !context.file.keep_ca_copy {
         return Ok(());
     }
@@ -100,7 +99,7 @@ pub(crate) fn save_ca(context: &Context<'_>, host: &Host) -> Result<(), DeployEr
 }
 
 /// Runs `provision pki issue` with `flags` on the CA's host, and fetches the files of `roles`. The host keeps no key.
-pub(crate) fn sign(signer: &Remote, roles: &[LeafRole], flags: &[&str]) -> Result<Signed, DeployError> {
+pub(crate) fn sign(signer: &Remote, roles: &[LeafRole], flags: &[&str]) -> Result<Signed, CommandError> {
     let program = &signer.program();
     let text = signer.run(&Script::Issue { program, roles, flags })?;
     let files: Vec<String> = text.split_terminator("\n\n").map(|it| format!("{it}\n")).collect();
@@ -113,6 +112,6 @@ pub(crate) fn sign(signer: &Remote, roles: &[LeafRole], flags: &[&str]) -> Resul
     }
 }
 
-fn failed(error: &HostError) -> DeployError {
-    DeployError::new(Exit::Failed, error.to_string()).with_hints(error.hints())
+fn failed(error: &HostError) -> CommandError {
+    CommandError::of_hosts(Exit::Failed, error.to_string()).with_hints(error.hints())
 }

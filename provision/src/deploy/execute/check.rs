@@ -1,9 +1,8 @@
 //! Runs the checks of a host, and reports their findings.
 
 use crate::checks::{FindingEvent, Verdict};
-use crate::command::{Hint, shell_command};
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{CheckId, Profile};
-use crate::deploy::DeployError;
 use crate::deploy::observe::Host;
 use crate::deploy::remote::{Outcome, Progress, Request};
 use crate::exit_code::Exit;
@@ -12,7 +11,7 @@ use crate::exit_code::Exit;
 const REQUIRED_FOR_NEW_MEMBERS: [CheckId; 2] = [CheckId::NetReach, CheckId::NetFirewall];
 
 /// Returns the warnings.
-pub(super) fn run(host: &Host, progress: Progress<'_>) -> Result<Vec<String>, DeployError> {
+pub(super) fn run(host: &Host, progress: Progress<'_>) -> Result<Vec<String>, CommandError> {
     let findings = host
         .remote
         .send_with_progress(
@@ -42,15 +41,12 @@ pub(super) fn run(host: &Host, progress: Progress<'_>) -> Result<Vec<String>, De
             finding.check
         ))
     };
-    Err(DeployError {
-        exit: Exit::CheckFailed,
-        problems: failed.iter().map(problem).collect(),
-        hints: failed.iter().map(hint).collect(),
-    })
+    let problems: Vec<String> = failed.iter().map(problem).collect();
+    Err(CommandError::of_hosts(Exit::CheckFailed, problems.join("\n")).with_hints(failed.iter().map(hint)))
 }
 
 /// Fails unless the command has succeeded. Some commands check the host again, and fail because of a finding.
-pub(super) fn require_success(host: &Host, outcome: Outcome) -> Result<(), DeployError> {
+pub(super) fn require_success(host: &Host, outcome: Outcome) -> Result<(), CommandError> {
     let findings = outcome.findings()?;
     outcome.success().map(drop).map_err(|error| {
         let failed = findings.iter().filter(|finding| finding.status == Verdict::Fail);

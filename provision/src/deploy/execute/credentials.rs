@@ -4,7 +4,6 @@ use super::{save_ca, sign};
 use crate::applications::files::ApplicationFiles;
 use crate::command::CommandError;
 use crate::config::{ClientEntry, LeafRole};
-use crate::deploy::DeployError;
 use crate::deploy::context::Context;
 use crate::deploy::observe::Host;
 use crate::output::StepStatus;
@@ -125,7 +124,7 @@ impl<'a> Credentials<'a> {
     }
 
     /// Returns the trusted CAs, a new certificate and its key.
-    fn issue(&self, flags: &[&str]) -> Result<[String; 3], DeployError> {
+    fn issue(&self, flags: &[&str]) -> Result<[String; 3], CommandError> {
         let flags = [&["--role=client"], flags, self.ca_flag().as_slice()].concat();
         let mut signed = sign(&self.signer.remote, &[LeafRole::Client], &flags)?;
         let (certificate, key) = signed.pairs.remove(0);

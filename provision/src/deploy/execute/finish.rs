@@ -12,7 +12,7 @@ use crate::deploy::context::Context;
 use crate::deploy::observe::{Host, RecoveryRecord};
 use crate::deploy::plan::applications::{AccessPlan, PHASE as CLIENTS};
 use crate::deploy::remote::{Request, Script};
-use crate::deploy::{DeployError, situation};
+use crate::deploy::situation;
 use crate::diagnosis::{BackupAge, State};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
@@ -32,7 +32,7 @@ const SETTLED_STATES: [State; 5] = [
 /// Likewise, if the run has deployed the file.
 const FILE_STATES: [State; 3] = [State::FileOutdated, State::FileChanged, State::DeploymentUnfinished];
 
-pub(crate) fn set_clients(context: &Context<'_>, hosts: &[Host], plan: &AccessPlan<'_>) -> Result<(), DeployError> {
+pub(crate) fn set_clients(context: &Context<'_>, hosts: &[Host], plan: &AccessPlan<'_>) -> Result<(), CommandError> {
     if plan.changes.is_empty() {
         return Ok(());
     }
@@ -48,7 +48,7 @@ pub(crate) fn set_clients(context: &Context<'_>, hosts: &[Host], plan: &AccessPl
 }
 
 /// Writes a key through the first member, reads it through all, and deletes it.
-pub(crate) fn write_and_read_key(context: &Context<'_>, hosts: &[Host]) -> Result<(), DeployError> {
+pub(crate) fn write_and_read_key(context: &Context<'_>, hosts: &[Host]) -> Result<(), CommandError> {
     // The value is in the key, so that concurrent runs do not disturb each other.
     let value = clock::unix_time().as_nanos().to_string();
     let key = format!("{TEST_KEY}/{value}");
@@ -62,7 +62,7 @@ pub(crate) fn write_and_read_key(context: &Context<'_>, hosts: &[Host]) -> Resul
         Err(host.remote.error(Exit::VerificationFailed, &text))
     });
     first.remote.run(&Script::Client(&["del", &key]))?;
-    DeployError::collect(read)?;
+    CommandError::collect(read)?;
     let text = "wrote a key, and read it through every member";
     context.show(StepStatus::Ok, first.name(), "test", text);
     Ok(())
@@ -70,7 +70,7 @@ pub(crate) fn write_and_read_key(context: &Context<'_>, hosts: &[Host]) -> Resul
 
 /// Runs the backup unit of a new cluster once, so that a wrong directory or bucket shows now and not at night. After a
 /// recovery it runs on the host that has recovered the cluster, because only that host knows which one it replaces.
-pub(crate) fn make_first_backup(context: &Context<'_>, hosts: &[Host], is_first: bool) -> Result<(), DeployError> {
+pub(crate) fn make_first_backup(context: &Context<'_>, hosts: &[Host], is_first: bool) -> Result<(), CommandError> {
     let recovery = RecoveryRecord::find(hosts).filter(|(_, record)| !record.has_backup);
     let has_none = hosts
         .iter()
@@ -83,7 +83,7 @@ pub(crate) fn make_first_backup(context: &Context<'_>, hosts: &[Host], is_first:
 }
 
 /// The cluster serves without it, so a failure is only a warning.
-pub(crate) fn back_up(context: &Context<'_>, host: &Host, description: &str) -> Result<(), DeployError> {
+pub(crate) fn back_up(context: &Context<'_>, host: &Host, description: &str) -> Result<(), CommandError> {
     if !host.spec().backup.enabled {
         return Ok(());
     }
@@ -107,7 +107,7 @@ pub(crate) fn back_up(context: &Context<'_>, host: &Host, description: &str) -> 
 }
 
 /// Records that a plain `deploy` has finished the restore or recovery of another run.
-pub(crate) fn finish_recovery_of_another_run(context: &Context<'_>, hosts: &[Host]) -> Result<(), DeployError> {
+pub(crate) fn finish_recovery_of_another_run(context: &Context<'_>, hosts: &[Host]) -> Result<(), CommandError> {
     for host in hosts {
         if let Some(mut record) = host.recovery.clone().filter(|record| !record.is_finished) {
             record.is_finished = true;
@@ -119,7 +119,7 @@ pub(crate) fn finish_recovery_of_another_run(context: &Context<'_>, hosts: &[Hos
     Ok(())
 }
 
-pub(crate) fn end_recovery(hosts: &[Host]) -> Result<(), DeployError> {
+pub(crate) fn end_recovery(hosts: &[Host]) -> Result<(), CommandError> {
     let mut with_record = hosts.iter().filter(|host| host.recovery.is_some());
     with_record.try_for_each(|host| {
         host.remote
@@ -157,7 +157,7 @@ fn cluster_id(hosts: &[Host]) -> ClusterId {
 }
 
 /// Lists the bucket from this host, if it has one.
-fn test_bucket(host: &Host) -> Result<(), DeployError> {
+fn test_bucket(host: &Host) -> Result<(), CommandError> {
     if host.spec().backup.remote.is_none() {
         return Ok(());
     }
@@ -176,7 +176,7 @@ pub(crate) fn show_result(context: &Context<'_>, hosts: &[Host], issued: Issued)
     let Context { secrets, output, .. } = context;
     let (cluster_id, changes, elapsed) = (cluster_id(hosts), context.changes(), context.start_time.elapsed());
     let name = &context.file.name;
-    let bucket = DeployError::collect(parallel_map(hosts, test_bucket));
+    let bucket = CommandError::collect(parallel_map(hosts, test_bucket));
     if let Err(error) = &bucket {
         output.error(&error.to_string());
     }

@@ -20,14 +20,13 @@ pub(crate) use retirement::{BucketSecret, delete_bucket_secrets, retire};
 
 use std::time::Duration;
 
-use super::DeployError;
 use super::context::Context;
 use super::observe::Host;
 use super::plan::{Action, Step};
 use super::remote::{Input, Outcome, Package, Progress, Readers, Remote, Request, Script};
 use crate::client::parallel_map;
 use crate::clock::{self, Deadline};
-use crate::command::{Hint, shell_command};
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::SecretSource;
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
@@ -46,7 +45,7 @@ struct Task<'a> {
 }
 
 /// Runs the steps in order, and counts those that may have changed a host.
-pub(crate) fn steps(context: &Context<'_>, steps: &[Step<'_>]) -> Result<(), DeployError> {
+pub(crate) fn steps(context: &Context<'_>, steps: &[Step<'_>]) -> Result<(), CommandError> {
     // The same action on one host after the other has its warnings in common.
     for same in steps.chunk_by(|first, second| first.action == second.action) {
         let mut warnings = Vec::new();
@@ -67,9 +66,9 @@ fn execute_and_count<'a>(
     context: &Context<'_>,
     step: &Step<'a>,
     warnings: &mut Vec<Warning<'a>>,
-) -> Result<(), DeployError> {
+) -> Result<(), CommandError> {
     let result = execute_step(context, step, warnings);
-    let is_refused = |error: &DeployError| error.exit == Exit::RefusedForSafety;
+    let is_refused = |error: &CommandError| error.exit() == Exit::RefusedForSafety;
     let is_unchanged = step.hosts.len() == 1 && result.as_ref().is_err_and(is_refused);
     if step.action != Action::Check && !is_unchanged {
         context.count_change();
@@ -82,7 +81,7 @@ fn execute_step<'a>(
     context: &Context<'_>,
     Step { action, hosts }: &Step<'a>,
     all_warnings: &mut Vec<Warning<'a>>,
-) -> Result<(), DeployError> {
+) -> Result<(), CommandError> {
     let (phase, _) = describe(context, action, hosts[0]);
     let table = context.output.progress_table(phase);
     let results = parallel_map(hosts, |host| {
@@ -107,7 +106,7 @@ fn execute_step<'a>(
         context.show_timed(status, host.name(), phase, &text, Some(elapsed));
         errors.push(warnings.map(|texts| all_warnings.extend(texts.into_iter().map(|text| (host.name(), text)))));
     }
-    DeployError::collect(errors).map(drop)
+    CommandError::collect(errors).map(drop)
 }
 
 /// Sends a request until no lock defers it. A timer may hold one, or a host that has just died.
@@ -116,7 +115,7 @@ pub(crate) fn send_until_unlocked(
     remote: &Remote,
     request: Request<'_>,
     progress: Progress<'_>,
-) -> Result<Outcome, DeployError> {
+) -> Result<Outcome, CommandError> {
     let deadline = Deadline::within(context.options.wait.as_duration());
     loop {
         let outcome = remote.send_with_progress(request, progress)?;
@@ -130,7 +129,7 @@ pub(crate) fn send_until_unlocked(
 
 impl Task<'_> {
     /// Returns the warnings of the action.
-    fn run(&self, action: &Action<'_>) -> Result<Vec<String>, DeployError> {
+    fn run(&self, action: &Action<'_>) -> Result<Vec<String>, CommandError> {
         let Task { context, host, .. } = *self;
         let wait = context.options.wait;
         let overwrites = self.overwrites();
@@ -197,17 +196,17 @@ impl Task<'_> {
         !self.host.state.has_data || self.host.state.member.is_some() || self.host.entry().keeps_settings
     }
 
-    fn send(&self, request: Request<'_>) -> Result<(), DeployError> {
+    fn send(&self, request: Request<'_>) -> Result<(), CommandError> {
         let outcome = send_until_unlocked(self.context, &self.host.remote, request, self.progress)?;
         check::require_success(self.host, outcome)
     }
 
-    fn run_script(&self, script: &Script<'_>) -> Result<(), DeployError> {
+    fn run_script(&self, script: &Script<'_>) -> Result<(), CommandError> {
         self.host.remote.run_with_progress(script, self.progress).map(drop)
     }
 
     /// Sends a request that replaces the host's configuration, and keeps what `deploy` did not write.
-    fn configure(&self, request: Request<'_>) -> Result<(), DeployError> {
+    fn configure(&self, request: Request<'_>) -> Result<(), CommandError> {
         if self.host.has_manual_config && !self.overwrites() {
             self.run_script(&Script::KeepCopy(paths::CONFIG_FILE))?;
         }
@@ -215,7 +214,7 @@ impl Task<'_> {
     }
 
     /// A server finds some damage only when it starts, and a host of an earlier release does not report it.
-    fn suggest_replacement(&self, error: DeployError) -> DeployError {
+    fn suggest_replacement(&self, error: CommandError) -> CommandError {
         let (name, state) = (self.host.name(), &self.host.state);
         if state.has_data && state.member.is_none() && self.context.remotes.len() > 2 {
             error.hint(Hint::run(
@@ -227,7 +226,7 @@ impl Task<'_> {
         }
     }
 
-    fn join(&self, request: Request<'_>) -> Result<(), DeployError> {
+    fn join(&self, request: Request<'_>) -> Result<(), CommandError> {
         // The commands for joining cannot overwrite files.
         if self.overwrites() {
             self.configure(Request::Apply {
@@ -239,7 +238,7 @@ impl Task<'_> {
     }
 
     /// Drop-ins would override the settings that the request has applied.
-    fn send_settings(&self, request: Request<'_>) -> Result<(), DeployError> {
+    fn send_settings(&self, request: Request<'_>) -> Result<(), CommandError> {
         self.send(request)?;
         if self.host.entry().keeps_settings {
             return Ok(());
@@ -247,11 +246,11 @@ impl Task<'_> {
         self.run_script(&Script::MoveDropInsAside)
     }
 
-    fn install(&self) -> Result<(), DeployError> {
+    fn install(&self) -> Result<(), CommandError> {
         self.host.remote.install_package(self.progress)
     }
 
-    fn install_secrets(&self) -> Result<(), DeployError> {
+    fn install_secrets(&self) -> Result<(), CommandError> {
         let readers = |source: &SecretSource| match source {
             SecretSource::Credential(_) => Readers::None,
             SecretSource::File(_) => Readers::Service,
@@ -276,7 +275,7 @@ impl Task<'_> {
     }
 
     /// The package is installed last, so that a restart never starts a server that has not been tried.
-    fn upgrade(&self) -> Result<(), DeployError> {
+    fn upgrade(&self) -> Result<(), CommandError> {
         let (remote, options) = (&self.host.remote, &self.context.options);
         // The package's own `provision` runs the request.
         let has_flag = |package: Package| !version::is_older(&package.version, DOWNGRADE_FLAG_SINCE);
@@ -296,8 +295,8 @@ impl Task<'_> {
     }
 }
 
-fn suggest_old_package(error: DeployError) -> DeployError {
-    if matches!(error.exit, Exit::VerificationFailed | Exit::RefusedForSafety) {
+fn suggest_old_package(error: CommandError) -> CommandError {
+    if matches!(error.exit(), Exit::VerificationFailed | Exit::RefusedForSafety) {
         error.hint(Hint::text(
             "to keep the previous version, name its package in deploy.packages",
         ))

@@ -3,7 +3,7 @@
 use nix::unistd::{Uid, User};
 
 use crate::client::parallel_map;
-use crate::deploy::DeployError;
+use crate::command::CommandError;
 use crate::deploy::context::Context;
 use crate::deploy::history::{self, History};
 use crate::deploy::observe::Host;
@@ -13,8 +13,8 @@ use crate::{clock, pki};
 pub(crate) fn recorded(
     context: &Context<'_>,
     hosts: &[Host],
-    changes: impl FnOnce() -> Result<(), DeployError>,
-) -> Result<(), DeployError> {
+    changes: impl FnOnce() -> Result<(), CommandError>,
+) -> Result<(), CommandError> {
     let before = newest(context, hosts);
     write(
         hosts,
@@ -30,7 +30,7 @@ pub(crate) fn recorded(
 }
 
 /// Records that the hosts match the file. A recovery that has not deployed it only passes the history to new hosts.
-pub(crate) fn record_deployment(context: &Context<'_>, hosts: &[Host]) -> Result<(), DeployError> {
+pub(crate) fn record_deployment(context: &Context<'_>, hosts: &[Host]) -> Result<(), CommandError> {
     let mut history = newest(context, hosts);
     if !context.keeps_settings() || history.last().is_none() {
         history = history.with(&context.file, &operator(), clock::unix_seconds());
@@ -47,8 +47,8 @@ fn newest(context: &Context<'_>, hosts: &[Host]) -> History {
     History::newest(hosts.iter().map(|host| &host.history), &context.file)
 }
 
-fn write<'a>(hosts: impl IntoIterator<Item = &'a Host>, history: &History) -> Result<(), DeployError> {
-    DeployError::collect(parallel_map(hosts, |host| {
+fn write<'a>(hosts: impl IntoIterator<Item = &'a Host>, history: &History) -> Result<(), CommandError> {
+    CommandError::collect(parallel_map(hosts, |host| {
         host.remote.write_record(history::PATH, history)
     }))
     .map(drop)

@@ -1,13 +1,13 @@
 //! Stops the units of a host whose member was removed, and deletes its keys and its secrets for the bucket. Its data
 //! and backups stay.
 
-use crate::command::shell_command;
+use crate::command::{CommandError, shell_command};
 use crate::config::{LeafRole, MemberName, Spec};
+use crate::deploy::HostEntry;
 use crate::deploy::context::Context;
 use crate::deploy::history::History;
 use crate::deploy::observe::{Host, PresentConfig, inspect};
 use crate::deploy::remote::{Remote, Script};
-use crate::deploy::{DeployError, HostEntry};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 
@@ -36,8 +36,8 @@ pub(crate) fn retire(context: &Context<'_>, hosts: &[Host], name: &str, has_ca: 
     context.show(status, name, "members", &text);
 }
 
-fn try_retire(context: &Context<'_>, hosts: &[Host], name: &str, has_ca: bool) -> Result<(), DeployError> {
-    let failed = |why: String| DeployError::new(Exit::Failed, why);
+fn try_retire(context: &Context<'_>, hosts: &[Host], name: &str, has_ca: bool) -> Result<(), CommandError> {
+    let failed = |why: String| CommandError::of_hosts(Exit::Failed, why);
     let name = MemberName::try_from(name.to_owned()).map_err(failed)?;
     let recorded = History::newest(hosts.iter().map(|host| &host.history), &context.file).destination(&name);
     let saved = context
@@ -103,7 +103,7 @@ pub(crate) fn delete_bucket_secrets(
     spec: &Spec,
     phase: &str,
     may_delete: impl Fn(&BucketSecret) -> bool,
-) -> Result<Vec<String>, DeployError> {
+) -> Result<Vec<String>, CommandError> {
     let Some(bucket) = &spec.backup.remote else {
         return Ok(Vec::new());
     };

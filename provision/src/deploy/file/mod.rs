@@ -14,7 +14,6 @@ use toml::de::{DeTable, DeValue, Deserializer};
 use toml::{Table, Value};
 
 use self::settings::{Key, Settings};
-use super::DeployError;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::clients::{self, ClientEntry};
 use crate::config::spanned::Spanned;
@@ -76,7 +75,7 @@ pub(crate) struct HostEntry {
     /// The keys whose values are those of the image.
     pub(crate) from_image: BTreeSet<Key>,
     /// Why the image's defaults are not included.
-    pub(crate) image_error: Option<DeployError>,
+    pub(crate) image_error: Option<CommandError>,
     pub(crate) secret_files: Vec<SecretFile>,
     /// Whether the settings are those that the host has applied, which the run must not change.
     pub(crate) keeps_settings: bool,
@@ -194,9 +193,9 @@ impl SecretFile {
         self.to.stored_path()
     }
 
-    pub(crate) fn hash(&self) -> Result<Sha256Hex, DeployError> {
+    pub(crate) fn hash(&self) -> Result<Sha256Hex, CommandError> {
         let content = std::fs::read(&self.from).map_err(|error| {
-            DeployError::new(
+            CommandError::of_hosts(
                 Exit::BadConfiguration,
                 format!("cannot read {}: {error}", self.from.display()),
             )

@@ -6,8 +6,8 @@ use serde::Deserialize;
 
 use crate::backup::BackupMeta;
 use crate::clock;
+use crate::command::CommandError;
 use crate::config::{KeySource, StoragePrefix};
-use crate::deploy::DeployError;
 use crate::deploy::remote::{Readers, Remote, Request, Script};
 use crate::exit_code::Exit;
 
@@ -38,7 +38,7 @@ struct ListResult {
 }
 
 /// Lists the bucket from `host`. With `origin`, only that incarnation and its successors count, if they have backups.
-pub(crate) fn find_backups(host: &Remote, origin: Option<StoragePrefix>) -> Result<Backups, DeployError> {
+pub(crate) fn find_backups(host: &Remote, origin: Option<StoragePrefix>) -> Result<Backups, CommandError> {
     let Some(bucket) = &host.entry.spec.backup.remote else {
         return Ok(Backups::None);
     };

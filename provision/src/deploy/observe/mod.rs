@@ -15,11 +15,11 @@ use std::fmt;
 use std::sync::Arc;
 
 use self::secret_files::SecretFiles;
+use super::HostEntry;
 use super::context::Context;
 use super::history::{self, History};
 use super::remote::{PlanWarning, Progress, Remote, Request, Script};
-use super::{DeployError, HostEntry};
-use crate::command::{Hint, rerun};
+use crate::command::{CommandError, Hint, rerun};
 use crate::config::ByteSize;
 use crate::config::Spec;
 use crate::exit_code::Exit;
@@ -105,7 +105,7 @@ impl fmt::Debug for Host {
     }
 }
 
-pub(crate) fn observe(context: &Context<'_>) -> Result<Vec<Host>, DeployError> {
+pub(crate) fn observe(context: &Context<'_>) -> Result<Vec<Host>, CommandError> {
     let mut hosts = context.on_all("inspect", |remote, progress| {
         let host = observe_host(remote, progress)?;
         if !context.options.upgrade.may_downgrade {
@@ -118,20 +118,20 @@ pub(crate) fn observe(context: &Context<'_>) -> Result<Vec<Host>, DeployError> {
     secret_files::find_on_other_hosts(&mut hosts)?;
     if context.options.needs_local_files() {
         let unavailable = hosts.iter().flat_map(|host| &host.secrets.unavailable);
-        DeployError::collect(unavailable.cloned().map(Err::<(), _>))?;
+        CommandError::collect(unavailable.cloned().map(Err::<(), _>))?;
     }
     Ok(hosts)
 }
 
 /// Only the host's own report, without the comparison with the file.
-pub(crate) fn inspect(remote: &Remote, progress: Progress<'_>) -> Result<HostState, DeployError> {
+pub(crate) fn inspect(remote: &Remote, progress: Progress<'_>) -> Result<HostState, CommandError> {
     remote
         .send_with_progress(Request::Inspect, progress)?
         .success()?
         .result()
 }
 
-fn refuse_downgrade(host: &Host) -> Result<(), DeployError> {
+fn refuse_downgrade(host: &Host) -> Result<(), CommandError> {
     let present = host.state.running_version.as_ref();
     let present = present.or(host.state.stopped_version.as_ref());
     match (host.remote.machine().package, present) {
@@ -152,7 +152,7 @@ fn refuse_downgrade(host: &Host) -> Result<(), DeployError> {
 }
 
 /// The older package brings its own `provision upgrade`, which does not know the reserve.
-fn check_return_to_hard_quota(context: &Context<'_>, hosts: &[Host]) -> Result<(), DeployError> {
+fn check_return_to_hard_quota(context: &Context<'_>, hosts: &[Host]) -> Result<(), CommandError> {
     let mut notice = None;
     for host in hosts.iter().filter(|host| host.spec().space.quota_guard) {
         let (Some(package), Some(present)) = (host.remote.machine().package, &host.state.running_version) else {
@@ -176,7 +176,7 @@ fn check_return_to_hard_quota(context: &Context<'_>, hosts: &[Host]) -> Result<(
     Ok(())
 }
 
-fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, DeployError> {
+fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, CommandError> {
     let entry = &remote.entry;
     if let Some(error) = entry.image_error.as_ref().filter(|_| !entry.keeps_settings) {
         return Err(error.clone());

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use super::{Backups, Host, find_backups};
 use crate::backup::encryption;
+use crate::command::CommandError;
 use crate::command::guard::{Consent, Loss};
 use crate::config::{KeySource, SecretSource};
-use crate::deploy::DeployError;
 use crate::deploy::file::SecretFile;
 use crate::deploy::remote::{Remote, Script};
 
@@ -17,13 +17,13 @@ pub(crate) struct SecretFiles {
     /// What copying the files would take from the host.
     pub(crate) losses: Vec<Loss>,
     /// The files that the host lacks, and this machine too.
-    pub(crate) unavailable: Vec<DeployError>,
+    pub(crate) unavailable: Vec<CommandError>,
     /// The files that it gets from another host instead.
     pub(crate) borrowed: Vec<(SecretSource, Arc<Remote>)>,
 }
 
 /// Finds a host for each file of the bucket that another host lacks, and this machine too.
-pub(super) fn find_on_other_hosts(hosts: &mut [Host]) -> Result<(), DeployError> {
+pub(super) fn find_on_other_hosts(hosts: &mut [Host]) -> Result<(), CommandError> {
     let members = hosts.iter().filter(|host| host.present.is_some());
     let members: Vec<Arc<Remote>> = members.map(|host| host.remote.clone()).collect();
 
@@ -47,7 +47,10 @@ pub(super) fn find_on_other_hosts(hosts: &mut [Host]) -> Result<(), DeployError>
                 let solved = own
                     .and_then(|file| file.hash().err())
                     .map(|error| unavailable(&host.remote, &error));
-                host.secrets.unavailable.retain(|error| Some(error) != solved.as_ref());
+                let solved = solved.as_ref().map(CommandError::to_string);
+                host.secrets
+                    .unavailable
+                    .retain(|error| Some(error.to_string()) != solved);
                 host.secrets.borrowed.push((source.clone(), other.clone()));
                 host.secrets.are_outdated = true;
             }
@@ -56,14 +59,14 @@ pub(super) fn find_on_other_hosts(hosts: &mut [Host]) -> Result<(), DeployError>
     Ok(())
 }
 
-fn unavailable(remote: &Remote, error: &DeployError) -> DeployError {
+fn unavailable(remote: &Remote, error: &CommandError) -> CommandError {
     remote.error(
-        error.exit,
+        error.exit(),
         &format!("it needs a file of this machine for the bucket: {error}"),
     )
 }
 
-pub(super) fn compare(remote: &Remote) -> Result<SecretFiles, DeployError> {
+pub(super) fn compare(remote: &Remote) -> Result<SecretFiles, CommandError> {
     let mut files = SecretFiles::default();
     for file in &remote.entry.secret_files {
         let present = remote.run(&Script::HashFile(&file.destination()))?;
@@ -104,7 +107,7 @@ fn loss_by_wrong_identity(remote: &Remote, file: &SecretFile) -> Option<Loss> {
 }
 
 /// The file on this machine may be an earlier one than the host's.
-fn loss_by_replacing(remote: &Remote, file: &SecretFile) -> Result<Option<Loss>, DeployError> {
+fn loss_by_replacing(remote: &Remote, file: &SecretFile) -> Result<Option<Loss>, CommandError> {
     let bucket = remote.entry.spec.backup.remote.as_ref();
     let (key, problem) = if bucket.is_some_and(|it| it.credentials == KeySource::Secret(file.to.clone())) {
         let Backups::Unknown(why) = find_backups(remote, None)? else {

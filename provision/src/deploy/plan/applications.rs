@@ -3,11 +3,12 @@
 use super::invariants;
 use crate::applications::{WantedClients, compare_access};
 use crate::client::access::AccessState;
+use crate::command::CommandError;
 use crate::command::guard::{Consent, Loss};
 use crate::config::ClientEntry;
+use crate::deploy::ClusterFile;
 use crate::deploy::history::History;
 use crate::deploy::observe::Host;
-use crate::deploy::{ClusterFile, DeployError};
 use crate::exit_code::Exit;
 
 pub(crate) const PHASE: &str = "clients";
@@ -27,7 +28,7 @@ pub(crate) fn plan<'a>(
     file: &ClusterFile,
     hosts: &'a [Host],
     signer: Option<&'a Host>,
-) -> Result<AccessPlan<'a>, DeployError> {
+) -> Result<AccessPlan<'a>, CommandError> {
     // All members have the same users, so any host that could list them will do.
     let reports = hosts.iter().filter_map(|host| host.state.access.clone());
     let (state, listing_error) = match reports.reduce(Result::or).transpose() {
@@ -38,7 +39,7 @@ pub(crate) fn plan<'a>(
     let wanted = wanted_clients(file);
     let connecting: Vec<String> = hosts.iter().flat_map(|host| host.state.connecting.clone()).collect();
     let (user_changes, mut losses) =
-        compare_access(&state, &wanted.users, &connecting).map_err(|error| DeployError::of(&error))?;
+        compare_access(&state, &wanted.users, &connecting).map_err(CommandError::with_progress_note)?;
 
     let mut changes: Vec<String> = user_changes.iter().map(ToString::to_string).collect();
     if signer.is_some_and(|host| host.state.pki.applications != wanted.applications) {
@@ -50,7 +51,7 @@ pub(crate) fn plan<'a>(
         && !changes.is_empty()
     {
         let text = format!("cannot list the users, so none is changed: {why}");
-        return Err(DeployError::new(Exit::Failed, text));
+        return Err(CommandError::of_hosts(Exit::Failed, text));
     }
 
     losses.extend(readmissions(file, hosts, &state));

@@ -4,9 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::{Intent, Plan};
-use crate::command::{Hint, ShellCommand, rerun};
+use crate::command::{CommandError, Hint, ShellCommand, rerun};
 use crate::config::{self, CheckId, ClusterId};
-use crate::deploy::DeployError;
 use crate::deploy::observe::Host;
 use crate::exit_code::Exit;
 
@@ -33,10 +32,10 @@ pub(super) fn check(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
 }
 
 /// For commands that make no plan.
-pub(crate) fn refuse_foreign(hosts: &[Host], intent: &Intent) -> Result<(), DeployError> {
+pub(crate) fn refuse_foreign(hosts: &[Host], intent: &Intent) -> Result<(), CommandError> {
     let intent = &intent.continuing_recovery(hosts);
     match hosts.iter().find_map(|host| describe_foreign(host, intent)) {
-        Some((problem, advice)) => Err(DeployError::new(Exit::RefusedForSafety, problem).hint(advice)),
+        Some((problem, advice)) => Err(CommandError::of_hosts(Exit::RefusedForSafety, problem).hint(advice)),
         None => Ok(()),
     }
 }

@@ -23,11 +23,11 @@ pub(crate) use certificates::signing_host;
 pub(crate) use identity::refuse_foreign;
 
 use self::certificates::LostCa;
-use super::DeployError;
 use super::observe::{Backups, ClusterMember, Host, RecoveryRecord};
 use crate::command::guard::{Consent, Loss};
-use crate::command::{Hint, ShellCommand, shell_command};
+use crate::command::{CommandError, Hint, ShellCommand, shell_command};
 use crate::config::ClusterId;
+use crate::exit_code::Exit;
 
 /// What the operator has allowed, and what earlier runs have recorded.
 #[derive(Clone, Debug, Default)]
@@ -126,7 +126,7 @@ pub(crate) struct Plan<'a> {
 ///
 /// # Errors
 /// When a step cannot succeed, or needs a flag that changes the plan.
-pub(crate) fn deployment<'a>(hosts: &'a [Host], intent: &Intent) -> Result<Plan<'a>, DeployError> {
+pub(crate) fn deployment<'a>(hosts: &'a [Host], intent: &Intent) -> Result<Plan<'a>, CommandError> {
     let intent = &intent.continuing_recovery(hosts);
     let mut plan = checked(hosts, intent);
     mounts::guard(&mut plan, hosts, intent);
@@ -138,7 +138,7 @@ pub(crate) fn deployment<'a>(hosts: &'a [Host], intent: &Intent) -> Result<Plan<
 }
 
 /// The steps after which every host can restore a backup. None of them starts or stops a server.
-pub(crate) fn before_restore<'a>(hosts: &'a [Host], intent: &Intent) -> Result<Plan<'a>, DeployError> {
+pub(crate) fn before_restore<'a>(hosts: &'a [Host], intent: &Intent) -> Result<Plan<'a>, CommandError> {
     let intent = &intent.continuing_recovery(hosts);
     let mut plan = checked(hosts, intent);
     membership::refuse_etcd(&mut plan, hosts);
@@ -152,7 +152,7 @@ pub(crate) fn before_restore<'a>(hosts: &'a [Host], intent: &Intent) -> Result<P
 
 /// The steps after which every survivor can start. Usually there are none, but a wrong address must not cost another
 /// cluster its member.
-pub(crate) fn before_recovery<'a>(hosts: &'a [Host], intent: &Intent) -> Result<Plan<'a>, DeployError> {
+pub(crate) fn before_recovery<'a>(hosts: &'a [Host], intent: &Intent) -> Result<Plan<'a>, CommandError> {
     let intent = &intent.continuing_recovery(hosts);
     let mut plan = checked(hosts, intent);
     membership::refuse_etcd(&mut plan, hosts);
@@ -168,7 +168,7 @@ pub(crate) fn before_recovery<'a>(hosts: &'a [Host], intent: &Intent) -> Result<
 }
 
 /// Has no steps. It fails if a host belongs to another cluster, or cannot take its settings.
-pub(crate) fn before_comparison<'a>(hosts: &'a [Host], intent: &Intent) -> Result<Plan<'a>, DeployError> {
+pub(crate) fn before_comparison<'a>(hosts: &'a [Host], intent: &Intent) -> Result<Plan<'a>, CommandError> {
     let mut plan = checked(hosts, &intent.continuing_recovery(hosts));
     membership::refuse_etcd(&mut plan, hosts);
     plan.finish()
@@ -294,11 +294,11 @@ impl<'a> Plan<'a> {
         self.losses.push(Loss { consent, text });
     }
 
-    fn finish(self) -> Result<Plan<'a>, DeployError> {
+    fn finish(self) -> Result<Plan<'a>, CommandError> {
         if self.refusals.is_empty() {
             Ok(self)
         } else {
-            Err(DeployError::refused(self.refusals).with_hints(self.hints))
+            Err(CommandError::of_hosts(Exit::RefusedForSafety, self.refusals.join("\n")).with_hints(self.hints))
         }
     }
 }

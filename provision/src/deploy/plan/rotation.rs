@@ -10,10 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::certificates::{self, LostCa};
 use super::{Action, Intent, Plan, Step, identity, invariants, leader_last, membership, running_cluster, select};
-use crate::command::Hint;
 use crate::command::guard::{Consent, Loss};
+use crate::command::{CommandError, Hint};
 use crate::config::{LeafRole, TlsMode};
-use crate::deploy::DeployError;
 use crate::deploy::observe::{Host, SeenClient};
 use crate::pki::{Rotation, RotationPhase, common_name};
 
@@ -51,14 +50,14 @@ pub(crate) fn members(hosts: &[Host]) -> Vec<&Host> {
 }
 
 /// `has_installed_key` says whether this run has taken the step [`Next::InstallKey`], which the state does not show.
-pub(crate) fn next<'a>(hosts: &'a [Host], intent: &Intent, has_installed_key: bool) -> Result<Next<'a>, DeployError> {
+pub(crate) fn next<'a>(hosts: &'a [Host], intent: &Intent, has_installed_key: bool) -> Result<Next<'a>, CommandError> {
     let intent = &intent.continuing_recovery(hosts);
     let next = choose_next(hosts, intent, has_installed_key)?;
     invariants::assert_rotation(&next, hosts, intent);
     Ok(next)
 }
 
-fn choose_next<'a>(hosts: &'a [Host], intent: &Intent, has_installed_key: bool) -> Result<Next<'a>, DeployError> {
+fn choose_next<'a>(hosts: &'a [Host], intent: &Intent, has_installed_key: bool) -> Result<Next<'a>, CommandError> {
     let serving = leader_last(members(hosts));
 
     let removals = remove_lost_members(hosts, &serving, intent)?;
@@ -129,7 +128,7 @@ fn remove_lost_members<'a>(
     hosts: &'a [Host],
     serving: &[&'a Host],
     intent: &Intent,
-) -> Result<Vec<Step<'a>>, DeployError> {
+) -> Result<Vec<Step<'a>>, CommandError> {
     let mut plan = Plan::default();
     identity::check(&mut plan, hosts, intent);
     plan.refusals.extend(identity::describe_split(hosts, intent));

@@ -24,7 +24,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::ssh::{Call, Ssh, SshError};
-use super::{DeployError, HostEntry};
+use super::HostEntry;
 use crate::backup::hash_file;
 use crate::command::{CommandError, Hint, ShellCommand, shell_command};
 use crate::exit_code::Exit;
@@ -84,8 +84,8 @@ impl Remote {
         self.entry.name.as_str()
     }
 
-    pub(crate) fn error(&self, exit: Exit, problem: &str) -> DeployError {
-        DeployError::on(self.name(), exit, problem)
+    pub(crate) fn error(&self, exit: Exit, problem: &str) -> CommandError {
+        CommandError::on_host(self.name(), exit, problem)
     }
 
     /// The result of the last probe.
@@ -94,7 +94,7 @@ impl Remote {
     }
 
     /// Logs in, and verifies that `provision` can run as root.
-    pub(crate) fn probe(&self, packages: &[Package]) -> Result<(), DeployError> {
+    pub(crate) fn probe(&self, packages: &[Package]) -> Result<(), CommandError> {
         let limit = SHORT_LIMIT.min(self.session.time_limit);
         let reply = self.ssh.run(&Call::script(script::PROBE, []), limit, &mut |_, _| {});
         let mut machine = lock(&self.machine);
@@ -118,11 +118,11 @@ impl Remote {
             Err(SshError::Other(error)) => (Presence::Unknown, error),
         };
         machine.presence = presence;
-        Err(DeployError::of(&error.context(self.name())))
+        Err(error.context(self.name()).with_progress_note())
     }
 
     /// Probes the host again, which may have rebooted or got its package.
-    pub(crate) fn refresh(&self) -> Result<(), DeployError> {
+    pub(crate) fn refresh(&self) -> Result<(), CommandError> {
         self.probe(self.machine().package.as_slice())
     }
 
@@ -131,7 +131,7 @@ impl Remote {
         &self,
         timeout: Duration,
         on_wait: Progress<'_>,
-    ) -> Result<Option<HeldSession>, DeployError> {
+    ) -> Result<Option<HeldSession>, CommandError> {
         let call = self.as_root(Call::script(script::LOCK_RUN, [&*timeout.as_secs().to_string()]));
         self.ssh
             .hold(&call, on_wait)
@@ -149,7 +149,7 @@ impl Remote {
     }
 
     /// Builds a package from the files that were installed on this host in `format`, and fetches it.
-    pub(crate) fn fetch_installed_package(&self, format: Format) -> Result<Package, DeployError> {
+    pub(crate) fn fetch_installed_package(&self, format: Format) -> Result<Package, CommandError> {
         let architecture = self.machine().architecture;
         let path = self
             .session
@@ -191,7 +191,7 @@ impl Remote {
     }
 
     /// Copies the package to the host and unpacks it, unless it is installed or was copied before.
-    pub(crate) fn stage_package(&self, progress: Progress<'_>) -> Result<(), DeployError> {
+    pub(crate) fn stage_package(&self, progress: Progress<'_>) -> Result<(), CommandError> {
         let (Some(package), Some(dir)) = (self.machine().package, self.staged_package()) else {
             return Ok(());
         };
@@ -209,7 +209,7 @@ impl Remote {
     }
 
     /// Installs the staged package, if there is one.
-    pub(crate) fn install_package(&self, progress: Progress<'_>) -> Result<(), DeployError> {
+    pub(crate) fn install_package(&self, progress: Progress<'_>) -> Result<(), CommandError> {
         let (Some(package), Some(dir)) = (self.machine().package, self.staged_package()) else {
             return Ok(());
         };
@@ -225,7 +225,7 @@ impl Remote {
     }
 
     /// Copies a configuration to the host's `/run`, for the requests that use it.
-    pub(crate) fn stage_config(&self, text: &str) -> Result<(), DeployError> {
+    pub(crate) fn stage_config(&self, text: &str) -> Result<(), CommandError> {
         if lock(&self.config).as_deref() != Some(text) {
             self.write_file(&staged_config_path(text), text, Readers::None)?;
             *lock(&self.config) = Some(text.to_owned());
@@ -233,7 +233,7 @@ impl Remote {
         Ok(())
     }
 
-    pub(crate) fn write_file(&self, path: &str, text: &str, readers: Readers) -> Result<(), DeployError> {
+    pub(crate) fn write_file(&self, path: &str, text: &str, readers: Readers) -> Result<(), CommandError> {
         let script = Script::WriteFile {
             path,
             content: Input::Text(text),
@@ -244,24 +244,24 @@ impl Remote {
     }
 
     /// Reads one of the records that `deploy` keeps on a host.
-    pub(crate) fn read_record<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, DeployError> {
+    pub(crate) fn read_record<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, CommandError> {
         let text = self.run(&Script::ReadFile(path))?;
         if text.is_empty() && self.run(&Script::HashFile(path))?.is_empty() {
             return Ok(None);
         }
-        let on_host = |error| DeployError::of(&CommandError::from(error).context(self.name()));
+        let on_host = |error| CommandError::from(error).context(self.name()).with_progress_note();
         state_file::parse(path.as_ref(), text.as_bytes())
             .map(Some)
             .map_err(on_host)
     }
 
-    pub(crate) fn write_record(&self, path: &str, record: &impl Serialize) -> Result<(), DeployError> {
+    pub(crate) fn write_record(&self, path: &str, record: &impl Serialize) -> Result<(), CommandError> {
         let text = serde_json::to_string_pretty(record).expect("strings and numbers serialize");
         self.write_file(path, &format!("{text}\n"), Readers::None)
     }
 
     /// Copies a file of this machine to the host, for root only.
-    pub(crate) fn upload(&self, file: &Path, path: &str) -> Result<(), DeployError> {
+    pub(crate) fn upload(&self, file: &Path, path: &str) -> Result<(), CommandError> {
         let hash = hash_file(file)
             .map_err(|error| self.error(Exit::Failed, &format!("cannot read {}: {error}", file.display())))?;
         let script = Script::WriteFile {
@@ -274,12 +274,16 @@ impl Remote {
     }
 
     /// Runs a script that must succeed, and returns its standard output, which is never shown.
-    pub(crate) fn run(&self, script: &Script<'_>) -> Result<String, DeployError> {
+    pub(crate) fn run(&self, script: &Script<'_>) -> Result<String, CommandError> {
         self.run_with_progress(script, &|_| {})
     }
 
     /// Like [`Remote::run`]. Scripts that may wait for a lock say so on their standard error, which goes to `progress`.
-    pub(crate) fn run_with_progress(&self, script: &Script<'_>, progress: Progress<'_>) -> Result<String, DeployError> {
+    pub(crate) fn run_with_progress(
+        &self,
+        script: &Script<'_>,
+        progress: Progress<'_>,
+    ) -> Result<String, CommandError> {
         let reply = self.call(script.call(), SHORT_LIMIT, &mut |line, is_stderr| {
             if is_stderr && line.starts_with("Waiting") {
                 progress(line);
@@ -292,12 +296,12 @@ impl Remote {
     }
 
     /// Runs the installed `provision` with its usual output. `on_line` gets each line of it as it arrives.
-    pub(crate) fn provision_text(&self, arguments: &[&str], on_line: Progress<'_>) -> Result<Reply, DeployError> {
+    pub(crate) fn provision_text(&self, arguments: &[&str], on_line: Progress<'_>) -> Result<Reply, CommandError> {
         let call = Call::program([INSTALLED_PROVISION]).with_arguments(arguments);
         self.call(call, LONG_LIMIT, &mut |line, _| on_line(line))
     }
 
-    pub(crate) fn send(&self, request: Request<'_>) -> Result<Outcome, DeployError> {
+    pub(crate) fn send(&self, request: Request<'_>) -> Result<Outcome, CommandError> {
         self.send_with_progress(request, &|_| {})
     }
 
@@ -305,7 +309,7 @@ impl Remote {
         &self,
         request: Request<'_>,
         progress: Progress<'_>,
-    ) -> Result<Outcome, DeployError> {
+    ) -> Result<Outcome, CommandError> {
         let config = lock(&self.config).clone().filter(|_| request.uses_staged_config());
         let Some(text) = config else {
             return self.send_with_config(request, None, progress);
@@ -326,7 +330,7 @@ impl Remote {
         request: Request<'_>,
         config: Option<&str>,
         progress: Progress<'_>,
-    ) -> Result<Outcome, DeployError> {
+    ) -> Result<Outcome, CommandError> {
         let keeps_settings = self.entry.keeps_settings && request.applies_config();
         let config = if keeps_settings { None } else { config };
         let call = Call::program(["env", &format!("{PROGRESS_VARIABLE}=1")])
@@ -358,7 +362,7 @@ impl Remote {
         mut call: Call<'_>,
         limit: Duration,
         on_line: &mut dyn FnMut(&str, bool),
-    ) -> Result<Reply, DeployError> {
+    ) -> Result<Reply, CommandError> {
         let mut limit = limit.min(self.session.time_limit);
         if let Some(timeout) = self.session.lock_timeout {
             call.scripts.insert(0, script::LOCK_STEP);
@@ -367,7 +371,7 @@ impl Remote {
         }
         self.ssh
             .run(&self.as_root(call), limit, on_line)
-            .map_err(|error| DeployError::of(&error.reason().clone().context(self.name())))
+            .map_err(|error| error.reason().clone().context(self.name()).with_progress_note())
     }
 }
 

@@ -10,8 +10,7 @@ use serde_json::Value;
 use super::Reply;
 use crate::backup::BackupMeta;
 use crate::checks::FindingEvent;
-use crate::command::{ErrorKind, Hint, shell_command};
-use crate::deploy::DeployError;
+use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::exit_code::Exit;
 use crate::output::{StepEvent, StepStatus};
 use crate::setup::confirm::retention;
@@ -78,21 +77,21 @@ impl Outcome {
     }
 
     /// Fails unless the command has succeeded.
-    pub(crate) fn success(self) -> Result<Outcome, DeployError> {
+    pub(crate) fn success(self) -> Result<Outcome, CommandError> {
         self.success_or(Exit::Done)
     }
 
     /// Fails unless the command has succeeded, or has ended with `accepted`.
-    pub(crate) fn success_or(self, accepted: Exit) -> Result<Outcome, DeployError> {
+    pub(crate) fn success_or(self, accepted: Exit) -> Result<Outcome, CommandError> {
         if self.exit == Exit::Done || self.exit == accepted {
             Ok(self)
         } else if self.is_unknown_request() {
             Err(self.other_version("it lacks a command").and(&self.error))
         } else if let Some(ErrorParts { cause, hints }) = self.parts {
             let hints = hints.into_iter().map(|hint| hint.on_host(&self.host));
-            Err(DeployError::on(&self.host, self.exit, &cause).with_hints(hints))
+            Err(CommandError::on_host(&self.host, self.exit, &cause).with_hints(hints))
         } else {
-            Err(DeployError::on(&self.host, self.exit, &self.error))
+            Err(CommandError::on_host(&self.host, self.exit, &self.error))
         }
     }
 
@@ -109,23 +108,23 @@ impl Outcome {
         }
     }
 
-    pub(crate) fn result<T: DeserializeOwned>(&self) -> Result<T, DeployError> {
+    pub(crate) fn result<T: DeserializeOwned>(&self) -> Result<T, CommandError> {
         match self.events.iter().rev().find_map(|event| event.get("result")) {
             Some(result) => self.parse(result),
             None => Err(self.other_version("it printed no result")),
         }
     }
 
-    pub(crate) fn steps(&self) -> Result<Vec<StepEvent>, DeployError> {
+    pub(crate) fn steps(&self) -> Result<Vec<StepEvent>, CommandError> {
         self.parse_events(|event| event["phase"].is_string())
     }
 
-    pub(crate) fn conflicts(&self) -> Result<Vec<StepEvent<ConflictFacts>>, DeployError> {
+    pub(crate) fn conflicts(&self) -> Result<Vec<StepEvent<ConflictFacts>>, CommandError> {
         self.parse_events(|event| event["phase"] == ConflictFacts::PHASE)
     }
 
     /// The warnings of a plan about backups that it would delete, skipped runs, and settings that systemd overrides.
-    pub(crate) fn plan_warnings(&self) -> Result<Vec<PlanWarning>, DeployError> {
+    pub(crate) fn plan_warnings(&self) -> Result<Vec<PlanWarning>, CommandError> {
         let warnings = self
             .steps()?
             .into_iter()
@@ -140,17 +139,17 @@ impl Outcome {
         Ok(warnings.filter_map(relayed).collect())
     }
 
-    pub(crate) fn unit_steps(&self) -> Result<Vec<UnitStepFacts>, DeployError> {
+    pub(crate) fn unit_steps(&self) -> Result<Vec<UnitStepFacts>, CommandError> {
         self.parse_events(|event| event["unit"].is_string())
     }
 
     /// The step of a fix also names its check, but is no finding.
-    pub(crate) fn findings(&self) -> Result<Vec<FindingEvent>, DeployError> {
+    pub(crate) fn findings(&self) -> Result<Vec<FindingEvent>, CommandError> {
         self.parse_events(|event| event["check"].is_string() && event["phase"].is_null())
     }
 
     /// The verified backups in the output of `backup list`.
-    pub(crate) fn verified_backups(&self) -> Result<Vec<BackupMeta>, DeployError> {
+    pub(crate) fn verified_backups(&self) -> Result<Vec<BackupMeta>, CommandError> {
         let verified = self
             .events
             .iter()
@@ -164,7 +163,7 @@ impl Outcome {
         self.exit == Exit::Done && self.events.iter().all(|event| event["backup"].is_null())
     }
 
-    fn parse_events<T: DeserializeOwned>(&self, is_wanted: fn(&Value) -> bool) -> Result<Vec<T>, DeployError> {
+    fn parse_events<T: DeserializeOwned>(&self, is_wanted: fn(&Value) -> bool) -> Result<Vec<T>, CommandError> {
         self.events
             .iter()
             .filter(|event| is_wanted(event))
@@ -172,13 +171,13 @@ impl Outcome {
             .collect()
     }
 
-    fn parse<T: DeserializeOwned>(&self, value: &Value) -> Result<T, DeployError> {
+    fn parse<T: DeserializeOwned>(&self, value: &Value) -> Result<T, CommandError> {
         T::deserialize(value).map_err(|error| self.other_version(&error.to_string()))
     }
 
-    fn other_version(&self, why: &str) -> DeployError {
+    fn other_version(&self, why: &str) -> CommandError {
         let text = format!("its provision is of another version ({why})");
-        DeployError::on(&self.host, Exit::BadConfiguration, &text).hint(Hint::run(
+        CommandError::on_host(&self.host, Exit::BadConfiguration, &text).hint(Hint::run(
             format!(
                 "name the package of version {} in deploy.packages, and run",
                 crate::version::current()

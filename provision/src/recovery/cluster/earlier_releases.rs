@@ -11,7 +11,6 @@ use super::stored::Wanted;
 use crate::backup::newest::{Position, Reading, Source, SourceKind, Survey, UnreadKind};
 use crate::command::{CommandError, Hint};
 use crate::config::StoragePrefix;
-use crate::deploy::DeployError;
 use crate::deploy::observe::Host;
 use crate::recovery::protocol::RecoveryStep;
 use crate::recovery::protocol::SurvivorState;
@@ -49,7 +48,7 @@ impl Release {
 }
 
 impl Cluster<'_> {
-    pub(super) fn survey_earlier_release(&self, host: &Host, reading: Reading) -> Result<Survey, DeployError> {
+    pub(super) fn survey_earlier_release(&self, host: &Host, reading: Reading) -> Result<Survey, CommandError> {
         if Release::of(host) == Release::V0_3_0 {
             return self.survey(host, Reading::Member);
         }
@@ -84,7 +83,7 @@ impl Cluster<'_> {
     }
 
     /// Release 0.3.0 cannot leave out the members that the run is `stopping`. Every release checks again in its rebuild.
-    pub(super) fn probe_from_earlier_release(&self, host: &Host, stopping: &[String]) -> Result<(), DeployError> {
+    pub(super) fn probe_from_earlier_release(&self, host: &Host, stopping: &[String]) -> Result<(), CommandError> {
         if Release::of(host).has(RecoveryStep::Check) && stopping.is_empty() {
             self.send(host, &RecoveryStep::Check.words(None))?;
         }

@@ -25,7 +25,7 @@ use crate::deploy::context::Context;
 use crate::deploy::converge::{self, Run, with_next_step};
 use crate::deploy::observe::{Host, RecoveryRecord, find_backups};
 use crate::deploy::remote::Script;
-use crate::deploy::{DeployError, confirm, execute, plan as deployment, situation};
+use crate::deploy::{confirm, execute, plan as deployment, situation};
 use crate::diagnosis::{Condition, Situation};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
@@ -108,7 +108,7 @@ fn begin_or_resume(
     pipeline::run(&mut cluster, request, context.output)
 }
 
-fn refuse_if_finished(hosts: &[Host], task: &str) -> Result<(), DeployError> {
+fn refuse_if_finished(hosts: &[Host], task: &str) -> Result<(), CommandError> {
     let is_finished = hosts
         .iter()
         .filter(|host| host.state.member.is_some())
@@ -120,15 +120,15 @@ fn refuse_if_finished(hosts: &[Host], task: &str) -> Result<(), DeployError> {
 
     let text = "this restore was interrupted, and another run has finished it";
     let again = rerun::hint("to restore once more, and undo what was written since", &["--again"]);
-    Err(DeployError::new(Exit::RefusedForSafety, text).hint(again))
+    Err(CommandError::of_hosts(Exit::RefusedForSafety, text).hint(again))
 }
 
 /// A refusal keeps its exit code, although the hosts may have been set up for the survey.
-fn keeping_refusal(error: DeployError) -> CommandError {
-    if error.exit == Exit::RefusedForSafety {
-        return CommandError::refused(error.problems.join("\n")).with_hints(error.hints);
+fn keeping_refusal(error: CommandError) -> CommandError {
+    if error.exit() == Exit::RefusedForSafety {
+        return error.without_progress_note();
     }
-    error.into()
+    error
 }
 
 impl Cluster<'_> {
@@ -139,7 +139,7 @@ impl Cluster<'_> {
             .expect("a plan has only observed hosts")
     }
 
-    fn survey(&self, host: &Host, reading: Reading) -> Result<Survey, DeployError> {
+    fn survey(&self, host: &Host, reading: Reading) -> Result<Survey, CommandError> {
         let step = match reading {
             Reading::Member => RecoveryStep::ReadMember,
             Reading::Listings => RecoveryStep::ReadListings,
@@ -265,7 +265,7 @@ impl Target for Cluster<'_> {
         let surveys = parallel_map(asked, |host| {
             let row = table.row(host.name());
             row.show("reading its data");
-            let unread = |error: DeployError| Survey::unread_member(UnreadKind::Member, error.to_string());
+            let unread = |error: CommandError| Survey::unread_member(UnreadKind::Member, error.to_string());
             (
                 host.name().to_owned(),
                 self.survey(host, reading).unwrap_or_else(unread),
@@ -287,7 +287,7 @@ impl Target for Cluster<'_> {
     fn fetch_ahead(&mut self, host: &str, ahead: &Ahead) -> Result<Source, CommandError> {
         let mut words = RecoveryStep::ReadAhead.words(Some(ahead.serving));
         words.push("--read-only".to_owned());
-        Ok(self.send(self.host(host), &words).map_err(keeping_refusal)?.result()?)
+        self.send(self.host(host), &words).map_err(keeping_refusal)?.result()
     }
 
     fn probe_members(&self, host: &str, stopping: &[String]) -> Result<Vec<Contact>, CommandError> {
@@ -305,7 +305,7 @@ impl Target for Cluster<'_> {
 
         let mut words = RecoveryStep::Probe.words(None);
         words.extend(stopping.iter().map(|name| format!("--stopping={name}")));
-        Ok(self.send(host, &words).map_err(keeping_refusal)?.result()?)
+        self.send(host, &words).map_err(keeping_refusal)?.result()
     }
 
     fn watch_archive(&self, host: &str, origin: StoragePrefix, watch: Watch) -> Result<ArchiveActivity, CommandError> {
@@ -318,7 +318,7 @@ impl Target for Cluster<'_> {
         if watch == Watch::ReadEnd && Release::of(host) == Release::Current {
             words.push("--no-wait".to_owned());
         }
-        Ok(self.send(host, &words)?.result()?)
+        self.send(host, &words)?.result()
     }
 
     fn quotas(&self) -> Vec<(String, ByteSize)> {

@@ -5,13 +5,13 @@ use std::time::Duration;
 use super::earlier_releases::Release;
 use super::{Cluster, Task};
 use crate::client::parallel_map;
-use crate::command::CommandError;
 use crate::command::rerun::same_command;
+use crate::command::{CommandError, ErrorKind};
 use crate::config::StoragePrefix;
 use crate::deploy::converge::converge_members;
 use crate::deploy::observe::{Host, RecoveryRecord};
 use crate::deploy::remote::{Outcome, Request, Script};
-use crate::deploy::{DeployError, execute, plan};
+use crate::deploy::{execute, plan};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 use crate::recovery::decision::{Data, Decision, Way};
@@ -51,7 +51,7 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    pub(super) fn send(&self, host: &Host, words: &[String]) -> Result<Outcome, DeployError> {
+    pub(super) fn send(&self, host: &Host, words: &[String]) -> Result<Outcome, CommandError> {
         let table = self.context.output.progress_table(self.request.goal.phase());
         let row = table.row(host.name());
         row.show(RecoveryStep::progress_text(words));
@@ -59,13 +59,13 @@ impl Cluster<'_> {
     }
 
     /// The host's own progress has advice on the next steps, which does not apply here.
-    pub(super) fn send_quietly(&self, host: &Host, words: &[String]) -> Result<Outcome, DeployError> {
+    pub(super) fn send_quietly(&self, host: &Host, words: &[String]) -> Result<Outcome, CommandError> {
         execute::send_until_unlocked(self.context, &host.remote, Request::Forwarded(words), &|_| {})?
             .success_or(Exit::ChangesPending)
     }
 
     /// Sends a request that changes the host, and prints what it has done. Its own plan precedes that.
-    fn change(&self, host: &Host, words: &[String]) -> Result<(), DeployError> {
+    fn change(&self, host: &Host, words: &[String]) -> Result<(), CommandError> {
         self.context.count_change();
         let mut steps = self.send(host, words)?.steps()?;
         if let Some(first) = steps.iter().position(|step| step.status == StepStatus::Changed)
@@ -85,13 +85,13 @@ impl Cluster<'_> {
         hosts: &[&Host],
         step: RecoveryStep,
         cluster: Option<StoragePrefix>,
-    ) -> Result<(), DeployError> {
+    ) -> Result<(), CommandError> {
         let mut knowing = hosts.iter().filter(|host| Release::of(host).has(step));
         knowing.try_for_each(|host| self.change(host, &step.words(cluster)))
     }
 
     /// Also disables them. The units that stop with a member start again with it.
-    fn stop_members(&self, hosts: &[&Host]) -> Result<(), DeployError> {
+    fn stop_members(&self, hosts: &[&Host]) -> Result<(), CommandError> {
         let stop = |host: &&Host| {
             self.context.count_change();
             let was_member = host.state.has_data || host.state.record.is_some();
@@ -100,10 +100,10 @@ impl Cluster<'_> {
             }
             host.remote.run(&Script::StopMember)
         };
-        DeployError::collect(parallel_map(hosts, stop)).map(drop)
+        CommandError::collect(parallel_map(hosts, stop)).map(drop)
     }
 
-    fn continue_alone(&self, best: &Host, decision: &Decision) -> Result<(), DeployError> {
+    fn continue_alone(&self, best: &Host, decision: &Decision) -> Result<(), CommandError> {
         // The record is written first, so that a run after an interruption knows whose data is given up.
         self.context.count_change();
         execute::end_recovery(&self.hosts)?;
@@ -117,9 +117,10 @@ impl Cluster<'_> {
         self.stop_members(&Vec::from_iter(self.hosts.iter().filter(may_run)))?;
 
         self.change(best, &self.rebuild_words(best, decision))
-            .map_err(|error| DeployError {
-                exit: Exit::PartlyDone,
-                ..error.and("The members are stopped, and keep their data.")
+            .map_err(|error| {
+                error
+                    .with_kind(ErrorKind::PartlyDone)
+                    .and("The members are stopped, and keep their data.")
             })?;
         self.context.output.line(&format!(
             "If this run is interrupted from here on, continue with: {}",

@@ -9,7 +9,6 @@ use crate::backup::newest::{Comparison, Survey};
 use crate::clock;
 use crate::command::guard::Consent;
 use crate::command::{CommandError, Hint, rerun};
-use crate::deploy::DeployError;
 use crate::deploy::context::STAGING_DIR;
 use crate::deploy::observe::Host;
 use crate::recovery::decision::Stored;
@@ -82,7 +81,7 @@ impl Cluster<'_> {
         words
     }
 
-    pub(super) fn preview(&self, host: &Host, wanted: &Wanted) -> Result<RestorePreview, DeployError> {
+    pub(super) fn preview(&self, host: &Host, wanted: &Wanted) -> Result<RestorePreview, CommandError> {
         self.send_quietly(host, &self.restore_words(host, wanted, "--plan".to_owned()))?
             .result()
     }
@@ -100,7 +99,7 @@ impl Cluster<'_> {
         let table = self.context.output.progress_table("restore");
         let present = members.sources().next().map(|(_, member)| member.origin);
         let (mut stored, mut undone) = (Comparison::default(), Vec::new());
-        let mut failure: Option<DeployError> = None;
+        let mut failure: Option<CommandError> = None;
         for host in asked {
             let row = table.row(host.name());
             row.show("fetching and verifying the data");
@@ -123,10 +122,12 @@ impl Cluster<'_> {
                 }
                 // A host that has backups and cannot decide may have the newest ones.
                 Err(error) if *wanted == Wanted::Latest && host.has_backups() => return Err(as_own_error(error)),
-                Err(error) => match &mut failure {
-                    None => failure = Some(error),
-                    Some(first) => first.problems.extend(error.problems),
-                },
+                Err(error) => {
+                    failure = Some(match failure {
+                        None => error,
+                        Some(first) => first.and(error.cause()),
+                    });
+                }
             }
         }
 
@@ -142,15 +143,19 @@ impl Cluster<'_> {
 }
 
 /// A host's refusal repeats its own command line, but the operator must add the flag to this one.
-fn as_own_error(mut error: DeployError) -> CommandError {
+fn as_own_error(error: CommandError) -> CommandError {
     const FLAG: [&str; 2] = ["--allow", "discard:backups"];
-    let gives_consent = |hint: &&mut Hint| {
+    let gives_consent = |hint: &Hint| {
         hint.command
             .as_ref()
             .is_some_and(|command| command.words().ends_with(&FLAG.map(str::to_owned)))
     };
-    for hint in error.hints.iter_mut().filter(gives_consent) {
-        *hint = rerun::hint("if you intend this", &FLAG);
-    }
-    super::keeping_refusal(error)
+    let for_this_command = |hint| {
+        if gives_consent(&hint) {
+            rerun::hint("if you intend this", &FLAG)
+        } else {
+            hint
+        }
+    };
+    super::keeping_refusal(error.map_hints(for_this_command))
 }

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use super::PHASE;
 use crate::backup::commands::create::SavedBackup;
 use crate::client::parallel_map;
+use crate::command::CommandError;
 use crate::config::{KeySource, SecretSource, quorum};
-use crate::deploy::DeployError;
 use crate::deploy::context::Context;
 use crate::deploy::execute::send_until_unlocked;
 use crate::deploy::observe::{ClusterMember, Host};
@@ -25,10 +25,10 @@ const FENCED_PORT: u16 = 23791;
 ///
 /// # Errors
 /// If their backup could lack acknowledged writes.
-pub(super) fn participants<'a>(context: &Context<'_>, hosts: &'a [Host]) -> Result<Vec<&'a Host>, DeployError> {
+pub(super) fn participants<'a>(context: &Context<'_>, hosts: &'a [Host]) -> Result<Vec<&'a Host>, CommandError> {
     let refuse = |why: &str| {
         let text = format!("a last backup could lack acknowledged writes, because {why}");
-        Err(DeployError::new(Exit::RefusedForSafety, text))
+        Err(CommandError::of_hosts(Exit::RefusedForSafety, text))
     };
     if context.absent.is_empty() && hosts.iter().all(|host| !host.state.has_data) {
         return Ok(Vec::new());
@@ -64,7 +64,7 @@ pub(super) fn other_members(hosts: &[Host]) -> impl Iterator<Item = &ClusterMemb
 }
 
 /// Makes the backup. The members must be stopped, and are stopped again afterwards.
-pub(super) fn make(context: &Context<'_>, hosts: &[&Host]) -> Result<(), DeployError> {
+pub(super) fn make(context: &Context<'_>, hosts: &[&Host]) -> Result<(), CommandError> {
     let bar = context.output.bar(PHASE);
     bar.message("starting the members without clients");
     let seconds = context.options.wait.as_duration().as_secs();
@@ -84,14 +84,14 @@ pub(super) fn make(context: &Context<'_>, hosts: &[&Host]) -> Result<(), DeployE
             bar.clear();
             saved.inspect(|()| context.show(StepStatus::Changed, host.name(), PHASE, "made a last backup"))
         }
-        None => DeployError::collect(starts).map(drop),
+        None => CommandError::collect(starts).map(drop),
     };
 
     let stops = parallel_map(hosts, |host| host.remote.run(&Script::StopFencedMember).map(drop));
-    DeployError::collect([saved].into_iter().chain(stops)).map(drop)
+    CommandError::collect([saved].into_iter().chain(stops)).map(drop)
 }
 
-fn save(context: &Context<'_>, host: &Host) -> Result<(), DeployError> {
+fn save(context: &Context<'_>, host: &Host) -> Result<(), CommandError> {
     provide_credentials(host)?;
     let spec = host.present.as_ref().unwrap_or(host.spec());
     let endpoint = spec.local_client().with_port(FENCED_PORT).to_string();
@@ -104,7 +104,7 @@ fn save(context: &Context<'_>, host: &Host) -> Result<(), DeployError> {
 }
 
 /// An earlier teardown may have deleted the credentials of the bucket.
-fn provide_credentials(host: &Host) -> Result<(), DeployError> {
+fn provide_credentials(host: &Host) -> Result<(), CommandError> {
     let Some(bucket) = &host.spec().backup.remote else {
         return Ok(());
     };

@@ -10,9 +10,8 @@ use serde_json::json;
 
 use crate::client::parallel_map;
 use crate::command::confirm::{confirm, finish_plan_only};
-use crate::command::{CommandError, Hint, shell_command};
+use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::quorum;
-use crate::deploy::DeployError;
 use crate::deploy::context::{AbsentHosts, Context, Options};
 use crate::deploy::converge::Run;
 use crate::deploy::execute::{BucketSecret, delete_bucket_secrets};
@@ -105,9 +104,9 @@ pub(crate) fn run(request: &TeardownArguments, output: &Output) -> Result<Exit, 
     )?;
 
     let repeat = repeat.args(request.no_backup.then_some("--no-backup"));
-    let unfinished = |error: DeployError| DeployError {
-        exit: Exit::PartlyDone,
-        ..error.hint(Hint::run("remove the cause, then finish with", repeat.clone()))
+    let unfinished = |error: CommandError| {
+        let finish = Hint::run("remove the cause, then finish with", repeat.clone());
+        error.with_kind(ErrorKind::PartlyDone).hint(finish)
     };
     stop(&hosts, output).map_err(unfinished)?;
     if !saving.is_empty() {
@@ -115,7 +114,7 @@ pub(crate) fn run(request: &TeardownArguments, output: &Output) -> Result<Exit, 
             unfinished(error.and("The cluster is stopped. Do not erase its hosts yet.")).hint(skip_backup)
         })?;
     }
-    DeployError::collect(hosts.iter().map(|host| clean_up(&context, host))).map_err(unfinished)?;
+    CommandError::collect(hosts.iter().map(|host| clean_up(&context, host))).map_err(unfinished)?;
 
     output.result(json!({ "stopped": hosts.len(), "backed_up": !saving.is_empty(), "not_stopped": left_out }));
     if !left_out.is_empty() {
@@ -123,7 +122,7 @@ pub(crate) fn run(request: &TeardownArguments, output: &Output) -> Result<Exit, 
             "{} could not be stopped. A host that is unreachable or not in the file keeps its units, data and secrets",
             left_out.join(", ")
         );
-        return Err(unfinished(DeployError::new(Exit::PartlyDone, text)).into());
+        return Err(unfinished(CommandError::of_hosts(Exit::PartlyDone, text)));
     }
     output.line(&format!(
 "The cluster is stopped, and provision deploy would start it again. To erase it, {}, and delete the paths that stay.",
@@ -158,7 +157,7 @@ fn removal_advice(hosts: &[Host]) -> String {
 ///
 /// # Errors
 /// If the cluster could continue with them.
-fn left_out(context: &Context<'_>, hosts: &[Host]) -> Result<Vec<String>, DeployError> {
+fn left_out(context: &Context<'_>, hosts: &[Host]) -> Result<Vec<String>, CommandError> {
     let mut names = context.absent.clone();
     names.extend(last_backup::other_members(hosts).map(ClusterMember::label));
     names.sort();
@@ -180,14 +179,14 @@ fn left_out(context: &Context<'_>, hosts: &[Host]) -> Result<Vec<String>, Deploy
             names.join(", ")
         );
         let status = shell_command!["provision", "status", "--cluster", context.file_argument()];
-        return Err(DeployError::refused(vec![text])
+        return Err(CommandError::of_hosts(Exit::RefusedForSafety, text)
             .before_any_change()
             .hint(Hint::run("see", status)));
     }
     Ok(names)
 }
 
-fn stop(hosts: &[Host], output: &Output) -> Result<(), DeployError> {
+fn stop(hosts: &[Host], output: &Output) -> Result<(), CommandError> {
     let bar = output.bar(PHASE);
     bar.message("stopping the members");
     let results = parallel_map(hosts, |host| {
@@ -196,11 +195,11 @@ fn stop(hosts: &[Host], output: &Output) -> Result<(), DeployError> {
         host.remote.run(&Script::DisableUnits)
     });
     bar.clear();
-    DeployError::collect(results).map(drop)
+    CommandError::collect(results).map(drop)
 }
 
 /// Deletes the secrets that `deploy` can copy again, and names everything that stays.
-fn clean_up(context: &Context<'_>, host: &Host) -> Result<(), DeployError> {
+fn clean_up(context: &Context<'_>, host: &Host) -> Result<(), CommandError> {
     let spec = host.present.as_ref().unwrap_or(host.spec());
     let is_replaceable = |secret: &BucketSecret| secret.has_local_copy;
     let secrets = delete_bucket_secrets(context, &host.remote, spec, PHASE, is_replaceable)?;

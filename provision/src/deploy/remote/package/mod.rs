@@ -14,8 +14,7 @@ use std::path::{Path, PathBuf};
 
 use provision_base::subprocess::SubprocessError;
 
-use crate::command::{Hint, shell_command};
-use crate::deploy::DeployError;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::exit_code::Exit;
 use crate::host::state::Sha256Hex;
 
@@ -71,10 +70,10 @@ enum PackageError {
 }
 
 impl Package {
-    pub(crate) fn read(path: &Path) -> Result<Package, DeployError> {
+    pub(crate) fn read(path: &Path) -> Result<Package, CommandError> {
         let invalid = |why: String| {
             let text = format!("deploy.packages: {}: {why}", path.display());
-            DeployError::new(Exit::BadConfiguration, text)
+            CommandError::of_hosts(Exit::BadConfiguration, text)
         };
         let content = std::fs::read(path).map_err(|error| {
             let error = invalid(error.to_string());
