@@ -26,6 +26,20 @@ use provision_base::version;
 use crate::bake::{finish, stage};
 use crate::support::error::ImageError;
 
+provision_base::command_results! {
+    artifacts::commands::SignedImage => ["image sign"],
+    artifacts::diff::SystemDiff => ["image diff"],
+    artifacts::provenance::VerifiedImage => ["image verify"],
+    bake::commands::BakeInputs => ["image inputs"],
+    bake::commands::BuiltImage => ["image build"],
+    base::commands::BuiltBase => ["image base"],
+    boot_test::report::TestReport => ["image test"],
+    description::commands::ExportedFiles => ["image export"],
+    package::BuiltPackages => ["package"],
+    vm::appliance::Appliance => ["image start"],
+    vm::local_cluster::LocalCluster => ["image start-cluster"],
+}
+
 /// Builds and tests bootable images that run holdfast
 #[derive(Debug, Parser)]
 #[command(name = provision_base::builder::PROGRAM, version = version::current(), max_term_width = 100)]

@@ -7,6 +7,7 @@ use provision_base::hint::Hint;
 use provision_base::progress::Step;
 use provision_base::shell_command;
 use provision_base::subprocess::Subprocess;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::artifacts::offline_image::OfflineImage;
@@ -21,7 +22,7 @@ pub(crate) const RECORD_PATH: &str = "/usr/lib/holdfast/customization.json";
 /// Files in this directory are inputs of the script, and do not stay in the image.
 const TEMPORARY_DIR: &str = "/tmp";
 
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct CustomizationRecord {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) mirror: Option<Mirror>,
@@ -32,7 +33,7 @@ pub(crate) struct CustomizationRecord {
     pub(crate) scripts: Vec<ScriptRecord>,
 }
 
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct PackageFileRecord {
     pub(crate) name: String,
     /// The name of the package in the file.
@@ -40,7 +41,7 @@ pub(crate) struct PackageFileRecord {
     pub(crate) sha256: String,
 }
 
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct FileRecord {
     pub(crate) path: String,
     /// In octal.
@@ -48,7 +49,7 @@ pub(crate) struct FileRecord {
     pub(crate) sha256: String,
 }
 
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct ScriptRecord {
     pub(crate) name: String,
     pub(crate) sha256: String,

@@ -1,37 +1,45 @@
 //! The commands `sign`, `verify` and `diff`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use provision_base::progress::Step;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use provision_base::builder::{DiffArguments, SignArguments, VerifyArguments};
 use provision_base::output::Output;
 
 use crate::artifacts::content::SystemContent;
 use crate::artifacts::diff::SystemDiff;
-use crate::artifacts::provenance::{ImageArtifacts, VerifiedImage};
+use crate::artifacts::provenance::ImageArtifacts;
 use crate::support::error::ImageError;
 use crate::support::lock::DirLock;
+
+/// The checksums of an image were signed.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct SignedImage {
+    /// The file with the signature.
+    signature: PathBuf,
+}
 
 pub(crate) fn sign(arguments: &SignArguments, output: &Output) -> Result<(), ImageError> {
     let signature = ImageArtifacts::from_path(&arguments.image_file)?.sign(&arguments.key)?;
     output.line(&signature.display().to_string());
-    output.result(json!({ "signature": signature }));
+    output.result(SignedImage { signature });
     Ok(())
 }
 
 pub(crate) fn verify(arguments: &VerifyArguments, output: &Output) -> Result<(), ImageError> {
     let evidence = ImageArtifacts::from_path(&arguments.image_file)?;
-    let VerifiedImage { files, signer } = evidence.verify(arguments.signers.as_deref())?;
-    for name in &files {
+    let verified = evidence.verify(arguments.signers.as_deref())?;
+    for name in &verified.files {
         output.line(&format!("ok    {name}"));
     }
-    match &signer {
+    match &verified.signer {
         Some(signer) => output.line(&format!("signed by {signer}")),
         None => output.line("the signature was not checked"),
     }
-    output.result(json!({ "files": files, "signer": signer }));
+    output.result(verified);
     Ok(())
 }
 
@@ -48,7 +56,7 @@ pub(crate) fn diff(arguments: &DiffArguments, output: &Output) -> Result<(), Ima
     for line in difference.lines() {
         output.line(&line);
     }
-    output.result(json!(difference));
+    output.result(&difference);
     if difference.is_empty() {
         return Ok(());
     }

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::artifacts::content::{Entry, EntryKind, SystemContent};
 use crate::artifacts::manifest::Package;
 
 /// The changes from the first system to the second.
-#[derive(Debug, PartialEq, Serialize)]
+#[derive(Debug, PartialEq, Serialize, JsonSchema)]
 pub(crate) struct SystemDiff {
     pub(crate) files: Vec<FileChange>,
     pub(crate) packages: Vec<PackageChange>,
@@ -17,16 +18,17 @@ pub(crate) struct SystemDiff {
     pub(crate) bytes: [u64; 2],
 }
 
-#[derive(Debug, PartialEq, Serialize)]
+#[derive(Debug, PartialEq, Serialize, JsonSchema)]
 pub(crate) struct FileChange {
     pub(crate) path: PathBuf,
     /// `added`, `removed`, or a description of the changes.
     pub(crate) what: String,
 }
 
-#[derive(Debug, PartialEq, Serialize)]
+#[derive(Debug, PartialEq, Serialize, JsonSchema)]
 pub(crate) struct PackageChange {
     pub(crate) name: String,
+    /// The version in each system; null where the package is not installed.
     pub(crate) versions: [Option<String>; 2],
 }
 

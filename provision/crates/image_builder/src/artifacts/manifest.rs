@@ -1,12 +1,13 @@
 //! The manifest: a JSON file next to an image that describes it and its content.
 
 pub(crate) use provision_base::builder::ImageFormat;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::artifacts::additions::CustomizationRecord;
 
 /// One Debian package in the image.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 pub(crate) struct Package {
     pub(crate) name: String,
     pub(crate) version: String,
@@ -22,7 +23,7 @@ pub(crate) struct Package {
     pub(crate) distribution: Option<String>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct Manifest {
     pub(crate) schema: u32,
     pub(crate) name: String,
@@ -50,7 +51,7 @@ pub(crate) struct Manifest {
 }
 
 /// One file that holds the image.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 pub(crate) struct ImageFile {
     pub(crate) file: String,
     pub(crate) format: ImageFormat,
@@ -59,7 +60,7 @@ pub(crate) struct ImageFile {
 }
 
 /// One of our binaries in the image.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct BinaryInfo {
     /// The output of `--version`.
     pub(crate) version: String,

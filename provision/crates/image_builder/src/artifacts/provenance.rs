@@ -19,6 +19,8 @@ use crate::support::error::{ImageError, file_error};
 use crate::support::remove::remove;
 use provision_base::hint::Hint;
 use provision_base::shell_command;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 /// The files of one image in a directory.
 #[derive(Debug, Clone)]
@@ -28,11 +30,11 @@ pub(crate) struct ImageArtifacts {
 }
 
 /// The result of a successful verification.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, Serialize, JsonSchema)]
 pub(crate) struct VerifiedImage {
     /// The files whose checksums were verified.
     pub(crate) files: Vec<String>,
-    /// The signer, if a signature was required.
+    /// The signer; null if no signature was required.
     pub(crate) signer: Option<String>,
 }
 

@@ -1,17 +1,18 @@
 //! The commands `build` and `inputs`.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use provision_base::hint::{Hint, ShellCommand};
 use provision_base::progress::note;
 use provision_base::shell_command;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use provision_base::builder::{BuildArguments, DEFAULT_IMAGE};
 use provision_base::output::{Output, print_stderr};
 
-use crate::artifacts::manifest::ImageFormat;
+use crate::artifacts::manifest::{ImageFormat, Manifest};
 use crate::bake::build::{self, BakePlan};
 use crate::bake::packer::{self, FinishOptions};
 use crate::bake::template::has_init;
@@ -21,12 +22,24 @@ use crate::support::error::{ImageError, file_error};
 use crate::support::paths::{absolute, relative};
 use crate::support::programs::{find_provisioner, find_server, needed_libc};
 
+/// The manifest of the image.
+// The file is passed on as it is, because an image that is up to date may be from another release's builder.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct BuiltImage(#[schemars(with = "Manifest")] serde_json::Value);
+
+/// Everything that `packer build` needs is ready.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct BakeInputs {
+    /// The value for the template's variable `inputs`.
+    folder: PathBuf,
+}
+
 pub(crate) fn build(arguments: &BuildArguments, output: &Output) -> Result<(), ImageError> {
     let baked = build::build(&bake_plan(arguments)?)?;
     let manifest = baked.manifest();
     let text = fs::read_to_string(&manifest).map_err(file_error("read", &manifest))?;
     output.line(&baked.image(ImageFormat::Qcow2).display().to_string());
-    output.result(serde_json::from_str::<serde_json::Value>(&text).unwrap_or_default());
+    output.result(BuiltImage(serde_json::from_str(&text).unwrap_or_default()));
     Ok(())
 }
 
@@ -43,7 +56,7 @@ pub(crate) fn inputs(arguments: &BuildArguments, output: &Output) -> Result<(), 
     }
     let dir = build::prepare_inputs(&bake_plan(arguments)?)?;
     output.line(&dir.display().to_string());
-    output.result(json!({ "folder": dir }));
+    output.result(BakeInputs { folder: dir.clone() });
 
     print_stderr("The inputs are ready. Next:");
     if has_init(packer::version().ok()) {

@@ -1,8 +1,9 @@
 //! The command `base`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use provision_base::builder::{BaseArguments, DEFAULT_IMAGE, OutputDirs};
 use provision_base::output::Output;
@@ -14,6 +15,13 @@ use crate::description::lookup::{built_in_store, find_description, read_descript
 use crate::description::mirror::Mirror;
 use crate::support::error::ImageError;
 use crate::support::programs::needed_libc;
+
+/// The files of the base system.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct BuiltBase {
+    disk: PathBuf,
+    kernel: PathBuf,
+}
 
 pub(crate) fn base(arguments: &BaseArguments, output: &Output) -> Result<(), ImageError> {
     let store = built_in_store(&arguments.places);
@@ -34,6 +42,9 @@ pub(crate) fn base(arguments: &BaseArguments, output: &Output) -> Result<(), Ima
     let OutputDirs { out, cache } = &arguments.places;
     let made = base::build(&system, out, cache)?;
     output.line(&made.disk.display().to_string());
-    output.result(json!({ "disk": made.disk, "kernel": made.kernel }));
+    output.result(BuiltBase {
+        disk: made.disk,
+        kernel: made.kernel,
+    });
     Ok(())
 }

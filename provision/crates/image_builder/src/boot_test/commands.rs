@@ -2,8 +2,6 @@
 
 use std::fs;
 
-use serde_json::json;
-
 use provision_base::builder::TestArguments;
 use provision_base::output::Output;
 
@@ -29,7 +27,7 @@ pub(crate) fn test(arguments: &TestArguments, output: &Output) -> Result<(), Ima
         fs::write(&path, text).map_err(file_error("write", &path))?;
     }
     output.line(report.table().trim_end());
-    output.result(json!(report));
+    output.result(&report);
     let failures = report.failures();
     if failures.is_empty() {
         return Ok(());

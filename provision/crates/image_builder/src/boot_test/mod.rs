@@ -3,7 +3,7 @@
 
 mod cluster;
 pub(crate) mod commands;
-mod report;
+pub(crate) mod report;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,9 +1,10 @@
 //! The report of an image test: a table for people, JSON for machines, JUnit XML for CI.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 /// The result of one test case.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 pub(crate) struct TestCase {
     /// The part of the test: `budget`, `sealed`, `bios`, `uefi`, `cluster`.
     pub(crate) part: &'static str,
@@ -15,7 +16,7 @@ pub(crate) struct TestCase {
 }
 
 /// Sizes of the image and durations of its boots.
-#[derive(Debug, Clone, Default, PartialEq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, JsonSchema)]
 pub(crate) struct Measurements {
     /// The size of the image file.
     pub(crate) image_bytes: u64,
@@ -24,7 +25,7 @@ pub(crate) struct Measurements {
     pub(crate) sha256: String,
     /// The QEMU accelerator of the guests.
     pub(crate) accelerator: &'static str,
-    /// Seconds from the start of QEMU to the first successful get request; `None` if no get succeeded.
+    /// Seconds from the start of QEMU to the first successful get request; null if no get succeeded.
     pub(crate) first_get_seconds: Option<f64>,
     /// The host CPU time that the guest used until the first successful get, in seconds.
     pub(crate) first_get_work_seconds: Option<f64>,
@@ -35,7 +36,7 @@ pub(crate) struct Measurements {
 }
 
 /// The results of one test run.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 pub(crate) struct TestReport {
     pub(crate) image: String,
     pub(crate) figures: Measurements,

@@ -3,10 +3,11 @@
 use std::net::Ipv6Addr;
 use std::num::NonZeroU16;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The URLs of Debian's two archives, without trailing slashes.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Mirror {
     pub(crate) main: String,
     pub(crate) security: String,

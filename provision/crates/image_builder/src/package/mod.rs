@@ -17,17 +17,48 @@ use provision_base::clock;
 use provision_base::output::Output;
 use provision_base::package::{PackageFormat, PackageRequest};
 use provision_base::version;
-use serde_json::{Map, Value};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use self::tree::Program;
 use crate::support::binary::Binary;
 use crate::support::error::{ImageError, file_error};
 use crate::support::remove::remove;
 
+/// The paths of the files that were built. `--format` selects them.
+#[derive(Default, Serialize, JsonSchema)]
+pub(crate) struct BuiltPackages {
+    /// The Debian package for hosts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    package: Option<String>,
+    /// The Debian package of the image builder; null if it was not built.
+    image_package: Option<String>,
+    /// The tarball for hosts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tarball: Option<String>,
+    /// The tarball in the layout of etcd's releases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    etcd_tarball: Option<String>,
+    /// The same under the name that it had in release 0.3.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    former_etcd_tarball: Option<String>,
+    /// The archive with the container image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    container: Option<String>,
+    /// The software bill of materials of the container image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sbom: Option<String>,
+    /// The checksums of the other files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    checksums: Option<String>,
+}
+
+/// The place of a file's path in the result.
+type ResultField = fn(&mut BuiltPackages) -> &mut Option<String>;
+
 /// A finished file.
 struct Artifact {
-    /// Its key in the JSON result.
-    key: &'static str,
+    field: ResultField,
     path: PathBuf,
     /// Follows "is ready" in the output. `FILE` stands for the name.
     advice: &'static str,
@@ -41,11 +72,11 @@ pub(super) fn run(output: &Output) -> Result<(), ImageError> {
     bar.message("compressing the binaries");
     let artifacts = build(&request)?;
     bar.clear();
-    let mut result = Map::from_iter([("image_package".to_owned(), Value::Null)]);
-    for Artifact { key, path, .. } in &artifacts {
-        result.insert((*key).to_owned(), path.display().to_string().into());
+    let mut result = BuiltPackages::default();
+    for Artifact { field, path, .. } in &artifacts {
+        *field(&mut result) = Some(path.display().to_string());
     }
-    output.result(serde_json::Value::from(result));
+    output.result(result);
     for Artifact { path, advice, .. } in &artifacts {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         output.line(&format!("{} is ready{}", path.display(), advice.replace("FILE", &name)));
@@ -77,28 +108,36 @@ fn assemble(request: &PackageRequest, work: &Path) -> Result<Vec<Artifact>, Imag
     };
 
     let mut artifacts = Vec::new();
-    let mut add = |key, path, advice| artifacts.push(Artifact { key, path, advice });
+    let mut add = |field: ResultField, path, advice| artifacts.push(Artifact { field, path, advice });
     if wants(PackageFormat::Tar) {
         let advice = ". Next, on a host: tar -C /usr --no-overwrite-dir --strip-components=1 -xf FILE";
-        add("tarball", tarball::build(request, version, work)?, advice);
+        add(
+            |result| &mut result.tarball,
+            tarball::build(request, version, work)?,
+            advice,
+        );
     }
     if wants(PackageFormat::Etcd) {
         let advice = ", for installers that download etcd";
         add(
-            "etcd_tarball",
+            |result| &mut result.etcd_tarball,
             tarball::build_in_etcd_layout(request, &etcd_version(&request.holdfast)?, work)?,
             advice,
         );
     }
     if request.format == PackageFormat::Release {
         let former = tarball::build_in_etcd_layout(request, FORMER_ETCD_VERSION, work)?;
-        add("former_etcd_tarball", former, ", the same under its former name");
+        add(
+            |result| &mut result.former_etcd_tarball,
+            former,
+            ", the same under its former name",
+        );
     }
     let mut image = None;
     if wants(PackageFormat::Container) {
         let built = image.insert(container::build(request, version, work)?);
         add(
-            "container",
+            |result| &mut result.container,
             built.archive.clone(),
             ". Next: podman pull docker-archive:FILE",
         );
@@ -106,18 +145,26 @@ fn assemble(request: &PackageRequest, work: &Path) -> Result<Vec<Artifact>, Imag
     if wants(PackageFormat::Deb) {
         let packages = deb::build(request, version, work)?;
         let advice = ". Next, on a host: apt install ./FILE, then provision bootstrap";
-        add("package", packages.hosts, advice);
+        add(|result| &mut result.package, packages.hosts, advice);
         if let Some(builder) = packages.builder {
-            add("image_package", builder, ", for machines that bake images");
+            add(
+                |result| &mut result.image_package,
+                builder,
+                ", for machines that bake images",
+            );
         }
     }
 
     // These describe the other files, so they come last.
     if let (Some(image), PackageFormat::Release) = (image, request.format) {
-        add("sbom", release::write_sbom(&image, version, work)?, "");
+        add(
+            |result| &mut result.sbom,
+            release::write_sbom(&image, version, work)?,
+            "",
+        );
         let sums = release::write_sums(artifacts.iter().map(|it| it.path.as_path()), work)?;
         artifacts.push(Artifact {
-            key: "checksums",
+            field: |result| &mut result.checksums,
             path: sums,
             advice: "",
         });

@@ -7,6 +7,7 @@ use provision_base::hint::{Hint, ShellCommand};
 use provision_base::output::print_stderr;
 use provision_base::progress::{Step, skip};
 use provision_base::shell_command;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::support::architecture::Architecture;
@@ -39,7 +40,7 @@ pub(crate) struct AppliancePlan {
 }
 
 /// A running appliance.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct Appliance {
     pub(crate) endpoint: String,
     /// Command line that logs in as root.

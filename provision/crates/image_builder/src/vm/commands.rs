@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use provision_base::hint::{Hint, ShellCommand};
 use provision_base::shell_command;
-use serde_json::json;
 
 use provision_base::builder::{DEFAULT_APPLIANCE_DIR, DEFAULT_CLUSTER_DIR, StartArguments, StartClusterArguments};
 use provision_base::output::Output;
@@ -46,7 +45,7 @@ pub(crate) fn start(arguments: &StartArguments, output: &Output) -> Result<(), I
         plan.stop_command,
         appliance.vm.disk.display()
     ));
-    output.result(json!(appliance));
+    output.result(appliance);
     Ok(())
 }
 
@@ -83,7 +82,7 @@ pub(crate) fn start_cluster(arguments: &StartClusterArguments, output: &Output) 
         plan.stop_command,
         provision = provision.display(),
     ));
-    output.result(json!(cluster));
+    output.result(cluster);
     Ok(())
 }
 

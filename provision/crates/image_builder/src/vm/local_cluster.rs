@@ -10,6 +10,7 @@ use provision_base::output::print_stderr;
 use provision_base::progress::{Step, note, skip};
 use provision_base::shell_command;
 use provision_base::subprocess::Subprocess;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::support::accelerator::Accelerator;
@@ -56,7 +57,7 @@ prefix_length = 24
 "#;
 
 /// How to reach a running cluster.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct LocalCluster {
     pub(crate) endpoints: Vec<String>,
     /// The cluster file, for `provision deploy`.

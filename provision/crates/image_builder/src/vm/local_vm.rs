@@ -9,6 +9,7 @@ use nix::unistd::Pid;
 use provision_base::output::print_stderr;
 use provision_base::progress::{Step, skip};
 use provision_base::subprocess::Subprocess;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::artifacts::offline_image::OfflineImage;
@@ -30,7 +31,7 @@ const POWER_OFF_TIMEOUT: Duration = Duration::from_secs(180);
 const QEMU_EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The state of a running VM.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct LocalVm {
     pub(crate) process: i32,
     pub(crate) disk: PathBuf,
