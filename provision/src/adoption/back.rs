@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::common::{AdoptArguments, major_minor, server_tool, to_rolling_error};
 use super::kubeadm::{self, ConfigUpdate};
+use super::results::ReturnedMember;
 use super::rollback::list_members;
 use crate::backup::commands as backup;
 use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, peer_address, reach_member, runs_holdfast};
@@ -174,8 +175,12 @@ fn finish(rollback: &AdoptionRecord, spec: &Spec, output: &Output) -> Result<Exi
         restore_kubeadm_record(spec, output);
     }
     rollback.require_dependents("etcd runs again", output)?;
-    let member = status.member_id.to_string();
-    output.result(json!({ "changed": true, "member_id": member, "version": status.version }));
+    let member = status.member_id;
+    output.result(ReturnedMember {
+        changed: true,
+        member_id: member,
+        version: status.version.clone(),
+    });
     output.line(&format!(
         "Member {member} runs etcd {} again ({}). To return to holdfast: provision adopt",
         status.version, rollback.keeper

@@ -10,6 +10,7 @@ mod discovery;
 mod hook;
 mod kubeadm;
 mod login;
+mod results;
 mod rollback;
 mod selection;
 mod takeover;
@@ -23,6 +24,11 @@ use crate::existing_etcd::AdoptionRecord;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::output::Output;
+
+provision_base::command_results! {
+    results::AdoptedMember => ["adopt"],
+    results::ReturnedMember => ["adopt"],
+}
 
 pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: &Output) -> Result<Exit, CommandError> {
     if let Some(hook) = arguments.hook {

@@ -11,6 +11,7 @@ use super::comparison::{Agreement, compare};
 use super::discovery::{DiscoveredEtcd, check_surroundings, discover};
 use super::kubeadm::{self, ConfigUpdate};
 use super::login;
+use super::results::AdoptedMember;
 use super::rollback::list_members;
 use super::selection::{Candidates, Wanted};
 use crate::backup::commands;
@@ -174,7 +175,10 @@ fn report_no_etcd(
         } else {
             "Nothing changed"
         };
-        output.result(json!({ "changed": changed, "member_id": status.member_id.to_string() }));
+        output.result(AdoptedMember {
+            changed,
+            member_id: status.member_id,
+        });
         output.line(&format!(
             "{outcome}: this host's member already runs holdfast. Next: provision status"
         ));
@@ -210,7 +214,10 @@ fn finish(global: &GlobalArguments, record: &AdoptionRecord, output: &Output) ->
         );
         output.log(StepStatus::Warning, PHASE, &text, json!({}));
     }
-    output.result(json!({ "changed": true, "member_id": status.member_id.to_string() }));
+    output.result(AdoptedMember {
+        changed: true,
+        member_id: status.member_id,
+    });
     output.line(&format!(
         "Member {} of cluster {} runs holdfast on the data in {}. Keep that directory when you remove etcd's package: purging the package would delete it. Next: provision status",
         status.member_id, status.cluster_id, spec.data_dir

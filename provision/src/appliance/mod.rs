@@ -8,3 +8,11 @@ pub(crate) mod install;
 pub(crate) mod manual;
 pub(crate) mod package;
 pub(crate) mod seed;
+
+provision_base::command_results! {
+    commands::image::BootedCheckResults => ["image check"],
+    commands::seeds::WrittenSeeds => ["seeds"],
+    first_boot::console::UnconfiguredHost => ["first-boot"],
+    install::InstalledImage => ["image install"],
+    install::review::ImageReview => ["image review"],
+}

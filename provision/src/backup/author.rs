@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::BackupError;
@@ -16,7 +17,7 @@ use crate::pki;
 const RANDOM_FILE: &str = "host-id";
 const ID_DIGITS: usize = 12;
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Author {
     /// The member's name, which outlasts a reinstallation.
     pub(crate) name: String,

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use proto::etcdserverpb::ResponseHeader;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::snapshot::{BackupMeta, remove_tree, write_private};
@@ -45,7 +46,7 @@ pub(crate) enum DrillFailure {
 }
 
 /// The result of a completed drill.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct LastDrill {
     pub(crate) unix_seconds: u64,
     /// Name of the backup.

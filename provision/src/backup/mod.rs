@@ -49,3 +49,14 @@ pub(crate) use snapshot::{
 };
 pub(crate) use source::{SnapshotSource, choose_source, connect};
 pub(crate) use space::check_free_space;
+
+provision_base::command_results! {
+    commands::archiver::ArchivedLog => ["backup archive"],
+    commands::create::SavedBackup => ["backup create"],
+    commands::drill::DrillResult => ["backup drill"],
+    commands::history::KeyHistory => ["backup history"],
+    commands::keygen::BackupKey => ["backup keygen"],
+    commands::list::BackupList => ["backup list"],
+    commands::prune::PrunedBackups => ["backup prune"],
+    commands::verify::VerifiedBackups => ["backup verify"],
+}

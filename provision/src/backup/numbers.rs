@@ -5,12 +5,13 @@ use std::fmt;
 use std::ops::{Add, RangeInclusive, Sub};
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
 
 /// The position of an entry in the Raft log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct LogIndex(pub(crate) u64);
 
 /// Seconds since 1970.

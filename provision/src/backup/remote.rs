@@ -14,7 +14,8 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::BackupError;
@@ -50,8 +51,9 @@ pub(crate) struct RemoteBackups<'a> {
 }
 
 /// A backup in a bucket.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct RemoteBackupInfo {
+    #[schemars(with = "String")]
     pub(crate) cluster: ClusterId,
     /// The backup's storage prefix: the cluster ID, followed by the incarnation if the member had one.
     pub(crate) directory: StoragePrefix,

@@ -3,12 +3,13 @@
 use std::path::Path;
 
 use clap::{Args, ValueEnum};
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::checks;
 use crate::checks::preflight::{CheckOptions, FixMode, findings_and_fixes, has_failed, other_members, show_fix};
 use crate::command::CommandError;
-use crate::config::{HttpUrl, SkippedCheck};
+use crate::config::{HttpUrl, Profile, SkippedCheck};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration, lock_host};
@@ -54,6 +55,34 @@ enum FixAction {
     Undo,
 }
 
+/// The summary of the checks. Each finding has its own line before the result.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct CheckSummary {
+    profile: Profile,
+    /// Whether a check has failed.
+    failed: bool,
+    /// Where the configuration is from.
+    source: String,
+    /// The number of fixes that were found. Only `--fix` applies them.
+    fixes: usize,
+}
+
+/// The plan of `--fix=undo`.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct FixesToUndo {
+    /// The number of recorded fixes.
+    pending: usize,
+}
+
+/// The outcome of `--fix=undo`.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct UndoneFixes {
+    /// The number of fixes that were undone.
+    taken_back: usize,
+    /// The number of fixes that stay, because their setting has changed since.
+    left_alone: usize,
+}
+
 pub(crate) fn run(global: &GlobalArguments, arguments: &CheckArguments, output: &Output) -> Result<Exit, CommandError> {
     if arguments.fix == Some(FixAction::Undo) {
         return undo(global, arguments.plan, output);
@@ -88,12 +117,12 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &CheckArguments, output: 
     };
     let (findings, fixes) = findings_and_fixes(&spec, &options, output)?;
     let failed = has_failed(&findings);
-    output.result(json!({
-        "profile": spec.profile,
-        "failed": failed,
-        "source": configuration.source.to_string(),
-        "fixes": fixes.len(),
-    }));
+    output.result(CheckSummary {
+        profile: spec.profile,
+        failed,
+        source: configuration.source.to_string(),
+        fixes: fixes.len(),
+    });
     Ok(match (failed, fix) {
         (true, _) => Exit::CheckFailed,
         (false, FixMode::Plan) if !fixes.is_empty() => Exit::ChangesPending,
@@ -108,7 +137,9 @@ fn undo(global: &GlobalArguments, is_plan: bool, output: &Output) -> Result<Exit
         for fix in &recorded {
             show_fix(output, StepStatus::Pending, &format!("undo: {fix}"), fix);
         }
-        output.result(json!({ "pending": recorded.len() }));
+        output.result(FixesToUndo {
+            pending: recorded.len(),
+        });
         return Ok(if recorded.is_empty() {
             Exit::Done
         } else {
@@ -129,9 +160,9 @@ fn undo(global: &GlobalArguments, is_plan: bool, output: &Output) -> Result<Exit
     if recorded.is_empty() {
         output.line("Nothing was fixed on this host.");
     }
-    output.result(json!({
-        "taken_back": recorded.len() - left_alone.len(),
-        "left_alone": left_alone.len(),
-    }));
+    output.result(UndoneFixes {
+        taken_back: recorded.len() - left_alone.len(),
+        left_alone: left_alone.len(),
+    });
     Ok(Exit::Done)
 }

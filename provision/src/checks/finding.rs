@@ -1,13 +1,15 @@
 //! The result of one check.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::config::CheckId;
 
 /// The outcome of a check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(rename = "CheckVerdict")]
 pub(crate) enum Verdict {
     Ok,
     Warn,
@@ -38,9 +40,9 @@ pub(crate) struct Finding {
 }
 
 /// A finding in the JSON output, which `provision deploy` reads.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct FindingEvent {
-    /// A name and no [`CheckId`], because a host of another release may have other checks.
+    // A name and no `CheckId`, because a host of another release may have other checks.
     pub(crate) check: String,
     pub(crate) status: Verdict,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -30,3 +30,10 @@ pub(crate) use finding::{Finding, FindingEvent, Verdict};
 pub(crate) use fix::{Fix, apply_fixes, fixes, recorded_fixes, undo_fixes};
 pub(crate) use measure::{OtherMembers, measure, measure_again, measure_machine, taken_port};
 pub(crate) use report::{BaselineChoice, newest_report, print, save_report};
+
+provision_base::command_results! {
+    command::CheckSummary => ["check"],
+    command::FixesToUndo => ["check"],
+    command::UndoneFixes => ["check"],
+    preflight::PreflightFailure => ["bootstrap", "first-boot"],
+}

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::json;
 
 use crate::checks::{self, BaselineChoice, Finding, Fix, OtherMembers, Verdict};
@@ -29,6 +31,13 @@ pub(crate) enum FixMode {
     No,
     Plan,
     Apply,
+}
+
+/// Nothing was changed, because a check has failed before the server's start.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct PreflightFailure {
+    /// Always `check`.
+    failed: &'static str,
 }
 
 /// The other members, from the configuration or from DNS.
@@ -91,7 +100,7 @@ pub(crate) fn passes(spec: &Spec, output: &Output) -> Result<bool, CommandError>
         "a check failed, so nothing was changed; {}",
         advice(&findings)
     ));
-    output.result(json!({ "failed": "check" }));
+    output.result(PreflightFailure { failed: "check" });
     Ok(false)
 }
 

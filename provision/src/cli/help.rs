@@ -1,7 +1,8 @@
 //! The main help, with the commands grouped by task. clap itself lists all commands under one heading.
 
 use clap::builder::Styles;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::exit_code::Exit;
 use crate::output::{Output, wrap_text};
@@ -70,9 +71,17 @@ pub(super) fn with_grouped_commands(program: clap::Command) -> clap::Command {
     program.help_template(template)
 }
 
+/// The commands that `provision --help` leaves out.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct FurtherCommands {
+    commands: Vec<&'static str>,
+}
+
 pub(super) fn list_further_commands(program: &clap::Command, output: &Output) -> Exit {
     output.line(render(program, &FURTHER, &Styles::plain()).trim_end());
-    output.result(json!({ "commands": FURTHER.map(|(_, names)| names).concat() }));
+    output.result(FurtherCommands {
+        commands: FURTHER.map(|(_, names)| names).concat(),
+    });
     Exit::Done
 }
 

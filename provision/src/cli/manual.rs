@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::appliance::manual::{CompletionShell, completion_text, pages};
 use crate::command::CommandError;
@@ -33,13 +34,20 @@ pub(crate) fn completion(
     Ok(Exit::Done)
 }
 
+/// The manual was written to the directory of `--out`.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct WrittenManual {
+    /// The number of pages.
+    pages: usize,
+}
+
 pub(crate) fn man(arguments: &ManArguments, program: &clap::Command, output: &Output) -> Result<Exit, CommandError> {
     let pages = pages(program);
     match &arguments.out {
         None => output.raw(&pages[0].1),
         Some(dir) => {
             write_pages(dir, &pages)?;
-            output.result(json!({ "pages": pages.len() }));
+            output.result(WrittenManual { pages: pages.len() });
             output.line(&format!(
                 "{} pages in {}. Next: man -l {}",
                 pages.len(),

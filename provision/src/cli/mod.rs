@@ -42,6 +42,12 @@ use crate::recovery::commands::{recover, restore, step};
 use crate::setup::commands::{apply, bootstrap, plan, reload, render};
 use crate::status::commands::{console, greet, members, metrics, report, status, status_unit};
 
+provision_base::command_results! {
+    explain::command::ExplainedName => ["explain"],
+    help::FurtherCommands => ["commands"],
+    manual::WrittenManual => ["man"],
+}
+
 /// Appended to the help.
 const EXIT_CODES: &str = "\
 Exit codes:

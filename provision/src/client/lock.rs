@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::view::ClusterView;
@@ -58,7 +59,7 @@ pub(crate) enum LockLoss {
 }
 
 /// The holder of the lock, to show to operators.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct LockHolder {
     /// The host and process id.
     pub(crate) holder: String,

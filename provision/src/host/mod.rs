@@ -80,6 +80,10 @@ use crate::client::MemberAddress;
 use crate::command::{CommandError, ErrorKind, Failure, Hint, shell_command};
 use crate::host::render::Access;
 
+provision_base::command_results! {
+    maintenance::report::MaintenanceDeferred => ["backup create", "backup drill", "backup prune", "backup verify"],
+}
+
 /// The kind of target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Target {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use provision_base::text::hex;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -57,7 +58,7 @@ pub(crate) struct UnfinishedRun {
 }
 
 /// A SHA-256 in lower-case hexadecimal digits.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Sha256Hex(String);
 
 impl Sha256Hex {

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use provision_base::builder::BuilderCommand;
 use provision_base::checks::{CheckResult, Checks};
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::appliance::booted_checks::image_verdict;
 use crate::appliance::builder::exec_builder;
@@ -41,6 +42,10 @@ pub(crate) struct CheckArguments {
     checks: PathBuf,
 }
 
+/// The results of the `[[booted]]` checks, in the order of the file.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct BootedCheckResults(Vec<CheckResult>);
+
 /// Runs an image subcommand. `arguments` are the arguments of the process, starting with the program's name.
 pub(crate) fn run(command: &ImageCommand, arguments: &[OsString], output: &Output) -> Result<Exit, CommandError> {
     match command {
@@ -68,7 +73,7 @@ fn check(path: &Path, output: &Output) -> Result<Exit, CommandError> {
         let word = if verdict.passed { "ok" } else { "FAIL" };
         output.line(&format!("{word:<4}  {:<58}  {}", verdict.name, verdict.found));
     }
-    output.result(json!(verdicts));
+    output.result(BootedCheckResults(verdicts.clone()));
     let failed: Vec<&str> = verdicts
         .iter()
         .filter(|verdict| !verdict.passed)

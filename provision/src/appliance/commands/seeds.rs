@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::json;
 
 use crate::appliance::seed::{SeedFiles, SeedSet, write_seeds};
@@ -26,6 +28,18 @@ pub(crate) struct SeedsArguments {
     replace: bool,
 }
 
+/// The seeds in the directory.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct WrittenSeeds {
+    /// Whether the seeds have new secrets, and so fit no earlier seed.
+    new: bool,
+    /// When the first of the seeds expires, in Unix seconds.
+    ends: u64,
+    hosts: Vec<SeedFiles>,
+    /// Whether the file has `[[clients]]`, which only `provision deploy` sets up.
+    needs_deploy: bool,
+}
+
 pub(crate) fn run(arguments: &SeedsArguments, output: &Output) -> Result<Exit, CommandError> {
     let SeedsArguments { file, out, replace } = arguments;
     let cluster = ClusterFile::read(file)?;
@@ -46,7 +60,12 @@ pub(crate) fn run(arguments: &SeedsArguments, output: &Output) -> Result<Exit, C
         );
         output.log(StepStatus::Warning, "clients", &text, json!({}));
     }
-    output.result(json!({ "new": is_new, "ends": expires_at, "hosts": hosts, "needs_deploy": needs_deploy }));
+    output.result(WrittenSeeds {
+        new: is_new,
+        ends: expires_at,
+        hosts,
+        needs_deploy,
+    });
     output.line(if is_new {
         "These seeds are new, and fit only each other. Keep them secret until the cluster has formed."
     } else {

@@ -1,6 +1,7 @@
 //! Shows on the console, and after login, why the host is not a member yet.
 
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::command::CommandError;
 use crate::exit_code::Exit;
@@ -39,6 +40,13 @@ pub(super) fn announce_failed_checks() -> Result<(), HostError> {
     announce(&lines.join("\n"))
 }
 
+/// The host has no configuration yet, so no member was started.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct UnconfiguredHost {
+    /// Always false.
+    configured: bool,
+}
+
 /// Handles a host without a configuration. The host stays up and shows what it needs, and the next boot checks again.
 pub(super) fn unconfigured(why: &str, output: &Output) -> Result<Exit, CommandError> {
     let id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
@@ -54,7 +62,7 @@ pub(super) fn unconfigured(why: &str, output: &Output) -> Result<Exit, CommandEr
         paths::CONFIG_LAYERS,
     );
     announce(&text)?;
-    output.result(json!({ "configured": false }));
+    output.result(UnconfiguredHost { configured: false });
     output.line(&text);
     Ok(Exit::Done)
 }

@@ -20,7 +20,7 @@ mod certificates;
 mod cloud_config;
 mod cloud_init;
 mod cluster_seed;
-mod console;
+pub(super) mod console;
 mod early;
 mod enrollment;
 pub(crate) mod google;

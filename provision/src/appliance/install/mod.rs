@@ -18,6 +18,8 @@ use clap::Args;
 use nix::sys::stat::{Mode, umask};
 use provision_base::config_file;
 use provision_base::subprocess::Subprocess;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::json;
 
 use self::settings::ImageSettings;
@@ -98,6 +100,13 @@ fn parse_name(name: &str) -> Result<String, &'static str> {
     }
 }
 
+/// The guest has become an image.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct InstalledImage {
+    /// The name of the image.
+    image: String,
+}
+
 pub(crate) fn run(arguments: &InstallArguments, output: &Output) -> Result<Exit, CommandError> {
     let tree = own_tree();
     let _lock = lock_guest()?;
@@ -132,7 +141,7 @@ pub(crate) fn run(arguments: &InstallArguments, output: &Output) -> Result<Exit,
         output.log(StepStatus::Warning, "base", &warning, json!({}));
     }
     sysprep::generalize_guest(output)?;
-    output.result(json!({ "image": name }));
+    output.result(InstalledImage { image: name.clone() });
     output.line(&format!(
         "This guest is now the image {name}. Next: shut it down; its next boot is the first boot of a host."
     ));

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use provision_base::image_review::{Review, ReviewedSetting};
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::json;
 
 use super::{image_files, replaced_files};
@@ -33,6 +35,11 @@ pub(crate) struct ReviewArguments {
     server: Option<PathBuf>,
 }
 
+// Only a type of this crate can be declared as a result.
+#[derive(Serialize, JsonSchema)]
+#[serde(transparent)]
+pub(crate) struct ImageReview(Review);
+
 pub(crate) fn run(arguments: &ReviewArguments, output: &Output) -> Result<Exit, CommandError> {
     image_files::write_default_settings(&arguments.tree)?;
     let image = prepare(&in_tree(&arguments.tree), WhenMissing::Defaults)?;
@@ -58,8 +65,8 @@ pub(crate) fn run(arguments: &ReviewArguments, output: &Output) -> Result<Exit, 
         log_warning(&text, output);
     }
 
-    output.result(json!(Review {
-        settings: settings(&image.configuration)
+    output.result(ImageReview(Review {
+        settings: settings(&image.configuration),
     }));
     Ok(Exit::Done)
 }

@@ -6,6 +6,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use provision_base::text::hex;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -38,11 +39,12 @@ pub(crate) struct SeedSet {
 }
 
 /// The files of one host.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct SeedFiles {
     pub(crate) name: String,
     pub(crate) disk: PathBuf,
     pub(crate) user_data: PathBuf,
+    /// The number of SSH keys in the seed.
     pub(crate) ssh_keys: usize,
     /// Whether this run wrote the files.
     pub(crate) written: bool,

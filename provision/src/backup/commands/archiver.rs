@@ -10,12 +10,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::json;
 
 use crate::backup::ahead::Records;
 use crate::backup::archive::{self, Segment, SegmentChain};
 use crate::backup::locations::BackupDirArguments;
-use crate::backup::{self, BackupError, catalog};
+use crate::backup::{self, BackupError, LogIndex, catalog};
 use crate::client::{LogPosition, MemberAddress, MemberClient};
 use crate::command::{CommandError, Failure};
 use crate::config::StoragePrefix;
@@ -51,6 +53,13 @@ pub(crate) struct ArchiveArguments {
     backup_dir: BackupDirArguments,
     #[command(flatten)]
     test_paths: TestPaths,
+}
+
+/// How far the log was archived.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ArchivedLog {
+    /// The index of the last entry in the archive.
+    last: LogIndex,
 }
 
 struct Archiver<'a> {

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -53,11 +54,13 @@ pub(crate) struct CreateArguments {
     test_paths: TestPaths,
 }
 
-/// The result of the command, which `--cluster` reads.
-#[derive(Debug, Serialize, Deserialize)]
+/// A new, verified backup.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct SavedBackup {
+    /// The directory of the backup on the host.
     pub(crate) path: PathBuf,
     pub(crate) backup: BackupMeta,
+    /// The URL of the copy in the bucket; null if none was made.
     remote: Option<String>,
     /// An earlier backup in the bucket that this cluster cannot have made.
     #[serde(skip)]
@@ -92,7 +95,7 @@ fn create(configuration: &Configuration, arguments: &CreateArguments, output: &O
     if let Some(rival) = result.rival {
         return Err(BackupError::OtherHistory(rival).into());
     }
-    output.result(json!(result));
+    output.result(result);
     Ok(Exit::Done)
 }
 

@@ -1,6 +1,8 @@
 //! `provision backup drill`: restores the newest backup into a test member, and records the result.
 
 use clap::Args;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::json;
 
 use crate::backup::UnixTime;
@@ -50,6 +52,12 @@ pub(crate) struct DrillArguments {
     test_paths: TestPaths,
 }
 
+/// The outcome of a restore test.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct DrillResult {
+    drill: LastDrill,
+}
+
 pub(crate) fn run(spec: &Spec, arguments: &DrillArguments, output: &Output) -> Result<Exit, CommandError> {
     let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.test_paths.state_dir, true)? else {
         return Ok(deferred(PHASE, output));
@@ -75,7 +83,7 @@ pub(crate) fn run(spec: &Spec, arguments: &DrillArguments, output: &Output) -> R
     let verdict = arguments.test_paths.state_file(paths::DRILL_VERDICT);
     backup::record_drill(&verdict, &drill)?;
     result?;
-    output.result(json!({ "drill": drill }));
+    output.result(DrillResult { drill: drill.clone() });
     let (backup, origin, why) = (&drill.backup, &drill.origin, &drill.why);
     if drill.passed {
         let text = format!(

@@ -2,6 +2,9 @@
 //! compacted.
 
 use clap::Args;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
 use crate::backup::BackupError;
 use crate::backup::UnixTime;
@@ -36,6 +39,41 @@ pub(crate) struct HistoryArguments {
     backup_dir: BackupDirArguments,
     #[command(flatten)]
     test_paths: TestPaths,
+}
+
+/// The changes of keys in the log archive, as `holdfast snapshot history` reports them.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct KeyHistory {
+    /// The time up to which the log was read, in Unix seconds; null if no entry has a time.
+    last: Option<i64>,
+    /// The newest change is first.
+    changes: Vec<KeyChange>,
+    // The server may be of a later release, with more keys.
+    #[serde(flatten)]
+    other: Map<String, Value>,
+}
+
+/// One write or deletion of a key.
+#[derive(Serialize, Deserialize, JsonSchema)]
+struct KeyChange {
+    /// In Base64.
+    key: String,
+    /// In Base64.
+    value: String,
+    revision: i64,
+    create_revision: i64,
+    version: i64,
+    /// The ID of the key's lease; 0 without a lease.
+    lease: i64,
+    deleted: bool,
+    /// RFC 3339, UTC; null if the time is unknown.
+    time: Option<String>,
+    /// Whether the change may be earlier than `time`.
+    time_is_upper_bound: bool,
+    /// Who has made the change; null if that is unknown.
+    user: Option<String>,
+    #[serde(flatten)]
+    other: Map<String, Value>,
 }
 
 pub(crate) fn run(spec: &Spec, arguments: &HistoryArguments, output: &Output) -> Result<Exit, CommandError> {
@@ -82,9 +120,15 @@ pub(crate) fn run(spec: &Spec, arguments: &HistoryArguments, output: &Output) ->
     let history = tool
         .history(&fetched.sources, &query, deadline.remaining())
         .map_err(BackupError::Tool)?;
-    match serde_json::from_str::<serde_json::Value>(&history) {
-        Ok(history) if output.is_json() => output.result(history),
-        _ => output.raw(&history),
+    if output.is_json() {
+        let history: KeyHistory = serde_json::from_str(&history).map_err(|error| {
+            CommandError::failed(format!(
+                "the output of `holdfast snapshot history` cannot be read: {error}"
+            ))
+        })?;
+        output.result(history);
+    } else {
+        output.raw(&history);
     }
     Ok(Exit::Done)
 }
@@ -95,4 +139,22 @@ fn restore_plan(lineage: &Lineage, since: UnixTime, until: UnixTime) -> Option<R
         .iter()
         .rev()
         .find_map(|it| it.plan_between(since, until.min(it.replaced_at.unwrap_or(until))))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn keys_of_a_later_server_are_passed_on() {
+        let change = json!({
+            "key": "YQ==", "value": "", "revision": 3, "create_revision": 0, "version": 0, "lease": i64::MAX,
+            "deleted": true, "time": null, "time_is_upper_bound": false, "user": null, "new": [1],
+        });
+        let printed = json!({ "last": null, "changes": [change], "new": { "a": 1 } });
+        let history: KeyHistory = serde_json::from_str(&printed.to_string()).expect("a history");
+        assert_eq!(json!(history), printed);
+    }
 }

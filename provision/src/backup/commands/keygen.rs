@@ -8,7 +8,8 @@ use std::path::PathBuf;
 use age::secrecy::ExposeSecret;
 use age::x25519::Identity;
 use clap::Args;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::command::{CommandError, Hint};
 use crate::exit_code::Exit;
@@ -20,6 +21,15 @@ pub(crate) struct KeygenArguments {
     /// The file for the private key; it must not exist
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
+}
+
+/// A new key pair for encrypted backups.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct BackupKey {
+    /// The public key, for `backup.remote.encrypt_to`.
+    recipient: String,
+    /// The file with the private key.
+    file: PathBuf,
 }
 
 pub(super) fn run(arguments: &KeygenArguments, output: &Output) -> Result<Exit, CommandError> {
@@ -45,7 +55,10 @@ pub(super) fn run(arguments: &KeygenArguments, output: &Output) -> Result<Exit, 
     .and_then(|()| file.sync_all())
     .map_err(file_error("write", path.display()))?;
     sync_parent(path)?;
-    output.result(json!({ "recipient": recipient, "file": path }));
+    output.result(BackupKey {
+        recipient: recipient.clone(),
+        file: path.clone(),
+    });
     output.line(&format!("Add to backup.remote: encrypt_to = [\"{recipient}\"]"));
     output.line(&format!(
         "Keep a copy of {} away from the hosts: without it, the backups cannot be read.",

@@ -4,14 +4,16 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use provision_base::text::pluralize;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::backup::catalog::{Incarnation, Lineage};
 use crate::backup::locations::{BackupDirArguments, remote_of};
 use crate::backup::point_in_time::{BackupSelection, Recovery};
 use crate::backup::{self, BackupInfo, RemoteBackupInfo, RemoteBackups};
 use crate::command::{CommandError, ErrorKind};
-use crate::config::{ByteSize, Spec};
+use crate::config::{ByteSize, Spec, StoragePrefix};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterArgument, ClusterCall, TestPaths};
 use crate::output::{Output, StepStatus};
@@ -43,6 +45,42 @@ impl ListArguments {
     }
 }
 
+/// One backup. These lines come before the result, the oldest first.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct BackupLine<B> {
+    pub(crate) backup: B,
+}
+
+/// The summary of the listed backups, and the times that can be restored.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct BackupList {
+    /// The number of backups, including those that are not verified.
+    pub(crate) count: usize,
+    /// The listed directory; absent with `--remote`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    folder: Option<String>,
+    /// The URL of the listed bucket; only with `--remote`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remote: Option<String>,
+    /// The start and the end of the last of `spans`; null if there is none.
+    archive: Option<[String; 2]>,
+    #[serde(default)]
+    spans: Vec<RestorableSpan>,
+    /// Why backups in the bucket cannot be read; absent if all can.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) read_errors: Vec<String>,
+}
+
+/// A time span of which the log archive can restore every second.
+#[derive(Serialize, Deserialize, JsonSchema)]
+struct RestorableSpan {
+    cluster: StoragePrefix,
+    /// RFC 3339, UTC.
+    from: String,
+    /// RFC 3339, UTC.
+    until: String,
+}
+
 pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Result<Exit, CommandError> {
     let directory = arguments.backup_dir.dir(spec);
     let mut unverified = 0;
@@ -53,11 +91,11 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
         output.line(&format!("{time}  {size:>10}  {rest}{note}"));
     };
     let mut unreadable = Vec::new();
-    let (count, key, location) = if arguments.remote {
+    let (count, location) = if arguments.remote {
         let remote = RemoteBackups::open(remote_of(spec)?, output.bar("backup"))?;
         let backups = remote.list(None)?;
         for backup in &backups {
-            output.event(json!({ "backup": backup }));
+            output.event(json!(BackupLine { backup }));
             let rest = format!("cluster {} {}", backup.directory, backup.name);
             row(&backup.time, backup.size, rest, fault_of(backup));
             if backup.is_complete
@@ -71,12 +109,12 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
         if let Some(text) = remote.versioning_warning() {
             output.log(StepStatus::Warning, "backup", text, json!({}));
         }
-        (backups.len(), "remote", remote.display_url())
+        (backups.len(), remote.display_url())
     } else {
         let backups = backup::list(directory)?;
         let authors = BTreeSet::from_iter(backups.iter().filter_map(author_of));
         for backup in &backups {
-            output.event(json!({ "backup": backup }));
+            output.event(json!(BackupLine { backup }));
             let mut rest = format!("revision {:<14} {}", backup.revision, backup.name);
             if let Some(author) = author_of(backup).filter(|_| authors.len() > 1) {
                 rest += &format!("  made by {author}");
@@ -86,7 +124,7 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
             let fault = (!backup.verified).then_some(fault);
             row(&backup.time, backup.size, rest, fault);
         }
-        (backups.len(), "folder", directory.display().to_string())
+        (backups.len(), directory.display().to_string())
     };
     let exceptions = match unverified {
         0 => String::new(),
@@ -104,12 +142,19 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
             output.line("the log archive cannot restore any time yet; see: journalctl -u holdfast-archive");
         }
     }
-    let newest = spans.last().map(|span| json!([span["from"], span["until"]]));
-    let mut result = json!({ "count": count, key: location, "archive": newest, "spans": spans });
-    if !unreadable.is_empty() {
-        result["read_errors"] = json!(unreadable);
-    }
-    output.result(result);
+    let (folder, remote) = if arguments.remote {
+        (None, Some(location))
+    } else {
+        (Some(location), None)
+    };
+    output.result(BackupList {
+        count,
+        folder,
+        remote,
+        archive: spans.last().map(|span| [span.from.clone(), span.until.clone()]),
+        spans,
+        read_errors: unreadable,
+    });
     Ok(Exit::Done)
 }
 
@@ -147,14 +192,18 @@ fn incarnations(recovery: &Recovery<'_>, is_remote: bool) -> Result<Vec<Incarnat
     Ok(all.incarnations)
 }
 
-fn show_spans(incarnation: &Incarnation, output: &Output) -> Vec<Value> {
-    let id = &incarnation.id;
+fn show_spans(incarnation: &Incarnation, output: &Output) -> Vec<RestorableSpan> {
+    let id = incarnation.id;
     let show = |span: backup::TimeRange| {
         let (from, until) = (span.start().to_string(), span.end().to_string());
         output.line(&format!(
             "with the log archive, any second from {from} to {until} can be restored (cluster {id})"
         ));
-        json!({ "cluster": id, "from": from, "until": until })
+        RestorableSpan {
+            cluster: id,
+            from,
+            until,
+        }
     };
     incarnation.spans().into_iter().map(show).collect()
 }

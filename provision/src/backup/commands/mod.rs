@@ -1,16 +1,16 @@
 //! `provision backup`: saves, lists, verifies and prunes snapshots of the database, and tests that one can be
 //! restored.
 
-mod archiver;
+pub(super) mod archiver;
 mod common;
 pub(crate) mod create;
-mod drill;
-mod history;
-mod keygen;
-mod list;
-mod prune;
+pub(super) mod drill;
+pub(super) mod history;
+pub(super) mod keygen;
+pub(crate) mod list;
+pub(super) mod prune;
 mod undo;
-mod verify;
+pub(super) mod verify;
 
 pub(crate) use create::{before_change, before_upgrade, fix_ownership};
 pub(crate) use prune::expired_backups;

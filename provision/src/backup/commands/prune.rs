@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use provision_base::text::pluralize;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::json;
 
 use super::common::PHASE;
@@ -34,6 +36,17 @@ pub(crate) struct PruneArguments {
     local: bool,
     #[command(flatten)]
     test_paths: TestPaths,
+}
+
+/// The backups that were removed, or with `--plan` would be.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct PrunedBackups {
+    /// The names of the local backups.
+    removed: Vec<String>,
+    /// The names of the backups in the bucket.
+    removed_from_remote: Vec<String>,
+    /// The number of local backups that stay.
+    kept: usize,
 }
 
 pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> Result<Exit, CommandError> {
@@ -104,7 +117,11 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
     };
     let facts = json!({ "removed": removed.len(), "kept": kept });
     output.log(StepStatus::Ok, PHASE, &text, facts);
-    output.result(json!({ "removed": removed, "removed_from_remote": removed_remotely, "kept": kept }));
+    output.result(PrunedBackups {
+        removed,
+        removed_from_remote: removed_remotely,
+        kept,
+    });
     Ok(Exit::Done)
 }
 

@@ -1,6 +1,8 @@
 //! `provision backup verify`: reads and opens backups completely.
 
 use clap::Args;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::json;
 
 use super::common::PHASE;
@@ -31,6 +33,17 @@ pub(crate) struct VerifyArguments {
     backup_dir: BackupDirArguments,
     #[command(flatten)]
     test_paths: TestPaths,
+}
+
+/// The outcome of reading backups completely.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct VerifiedBackups {
+    /// The number of intact backups.
+    verified: usize,
+    /// The names of the damaged backups.
+    damaged: Vec<String>,
+    /// The names of the backups that could not be read, and may be intact.
+    unreadable: Vec<String>,
 }
 
 pub(super) fn run(spec: &Spec, arguments: &VerifyArguments, output: &Output) -> Result<Exit, CommandError> {
@@ -136,7 +149,11 @@ fn report_verification(
         };
         output.log(status, PHASE, &text, json!({ "name": name }));
     }
-    output.result(json!({ "verified": intact, "damaged": damaged, "unreadable": unreadable }));
+    output.result(VerifiedBackups {
+        verified: intact,
+        damaged: damaged.clone(),
+        unreadable: unreadable.clone(),
+    });
     if damaged.is_empty() && !unreadable.is_empty() {
         return Err(CommandError::failed(format!(
             "could not read {}",

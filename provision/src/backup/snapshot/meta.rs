@@ -1,6 +1,7 @@
 //! The metadata of a backup: `meta.json`, and its entry in a listing.
 
 use provision_base::text::pluralize;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::super::name::BackupName;
@@ -15,12 +16,13 @@ pub(super) const META_SCHEMA: u32 = 1;
 const ASSUMED_SAVE_SECONDS: u64 = 4;
 
 /// Metadata recorded when the backup was verified.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct BackupMeta {
     pub(crate) schema: u32,
     pub(crate) name: String,
     /// RFC 3339, UTC.
     pub(crate) time: String,
+    #[schemars(with = "String")]
     pub(crate) cluster_id: ClusterId,
     /// The member's incarnation; absent if the member had none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -31,13 +33,13 @@ pub(crate) struct BackupMeta {
     /// Completion time, in Unix seconds on the cluster's clock. The snapshot contains no entry with a later timestamp.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) completed: Option<u64>,
-    /// `cluster.token`. Backups of earlier releases have neither this key nor the next two.
+    /// `cluster.token`. Absent from backups of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_name: Option<String>,
-    /// The number of keys, if the member has reported it.
+    /// The number of keys, if the member has reported it. Absent from backups of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) keys: Option<u64>,
-    /// Whether a quorum has confirmed that the member was up to date.
+    /// Whether a quorum has confirmed that the member was up to date. Absent from backups of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) has_quorum: Option<bool>,
     /// Whether another member had the same hash; absent for a single member, and from earlier releases.
@@ -50,13 +52,15 @@ pub(crate) struct BackupMeta {
     /// The Unix time at which the operator has kept this history after a rollback, if that has happened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) kept_at: Option<u64>,
-    /// Absent from releases before 0.5.0, like the next key.
+    /// The host that has made the backup. Absent from releases before 0.5.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) host: Option<Author>,
     /// The bytes that the file system of the backup directory has reserved for root, unless it was too full to tell.
+    /// Absent from releases before 0.5.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) reserved_bytes: Option<u64>,
     /// The member that has sent the snapshot, which may be that of another host.
+    #[schemars(with = "String")]
     pub(crate) member_id: MemberId,
     pub(crate) server_version: String,
     /// Size of the snapshot file, including its trailer.
@@ -146,7 +150,7 @@ impl BackupMeta {
 }
 
 /// The snapshot as stored in a remote.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct StoredSnapshot {
     /// The object's name within the backup.
     pub(crate) file: String,
@@ -156,7 +160,7 @@ pub(crate) struct StoredSnapshot {
 }
 
 /// A backup in the directory.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct BackupInfo {
     pub(crate) name: String,
     /// RFC 3339, UTC.

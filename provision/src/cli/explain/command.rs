@@ -1,7 +1,11 @@
 //! `provision explain NAME`.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
-use serde_json::{Map, Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::json;
 
 use crate::appliance::package::RUNBOOK;
 use crate::cli::explain::{self};
@@ -16,6 +20,16 @@ const WIDTH: usize = 88;
 pub(crate) struct ExplainArguments {
     /// A check (disk.fsync_p99), a setting (storage.quota), an exit code (2) or "runbook"; lists all if left out
     name: Option<String>,
+}
+
+/// The explanation of one name.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ExplainedName {
+    name: String,
+    /// What the name stands for, such as `check` or `runbook`.
+    kind: &'static str,
+    /// The paragraphs, by their headings.
+    parts: BTreeMap<&'static str, String>,
 }
 
 pub(crate) fn run(arguments: &ExplainArguments, output: &Output) -> Result<Exit, CommandError> {
@@ -35,17 +49,20 @@ pub(crate) fn run(arguments: &ExplainArguments, output: &Output) -> Result<Exit,
         .any(|known| name.eq_ignore_ascii_case(known))
     {
         output.line(RUNBOOK.trim_end());
-        output.result(json!({ "name": "runbook", "kind": "runbook", "parts": { "Text": RUNBOOK } }));
+        output.result(ExplainedName {
+            name: "runbook".to_owned(),
+            kind: "runbook",
+            parts: BTreeMap::from([("Text", RUNBOOK.to_owned())]),
+        });
         return Ok(Exit::Done);
     }
 
     let explanation = explain::explain(name)?;
-    let parts: Map<String, Value> = explanation
-        .parts
-        .iter()
-        .map(|(heading, text)| ((*heading).to_owned(), json!(text)))
-        .collect();
-    output.result(json!({ "name": explanation.name, "kind": explanation.kind, "parts": parts }));
+    output.result(ExplainedName {
+        name: explanation.name.clone(),
+        kind: explanation.kind,
+        parts: explanation.parts.iter().cloned().collect(),
+    });
     let title = output.paint("1", &explanation.name);
     output.line(&format!("{title} ({})", explanation.kind));
     for (heading, text) in &explanation.parts {

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use proto::etcdserverpb::HashKvRequest;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{MemberClient, MemberError};
 
 /// Also what `holdfast hashkv` prints. Two databases with the same hash, revision and compact revision have the same
 /// keys and history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct KeyHash {
     pub(crate) hash: u32,
     #[serde(alias = "hashRevision")]

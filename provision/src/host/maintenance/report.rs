@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::json;
 
 use crate::clock;
@@ -11,9 +13,18 @@ use crate::host::maintenance::lock::MAINTENANCE_BUSY;
 use crate::host::maintenance::runs;
 use crate::output::{Output, StepStatus};
 
+/// Nothing was done, because other maintenance runs on this host.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct MaintenanceDeferred {
+    /// The reason.
+    deferred: &'static str,
+}
+
 pub(crate) fn deferred(phase: &str, output: &Output) -> Exit {
     output.log(StepStatus::Skipped, phase, MAINTENANCE_BUSY, json!({}));
-    output.result(json!({ "deferred": MAINTENANCE_BUSY }));
+    output.result(MaintenanceDeferred {
+        deferred: MAINTENANCE_BUSY,
+    });
     Exit::Deferred
 }
 

@@ -1,10 +1,11 @@
 //! `provision lock`: shows the holder of the cluster's lock, and breaks the lock.
 
 use clap::{Args, Subcommand};
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::client;
-use crate::client::{MemberAddress, MemberClient};
+use crate::client::{LockHolder, MemberAddress, MemberClient};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::HttpUrl;
 use crate::exit_code::Exit;
@@ -36,6 +37,20 @@ pub(crate) struct BreakArguments {
     yes: bool,
 }
 
+/// The state of the cluster's lock.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct LockState {
+    /// Null if the lock is free.
+    holder: Option<LockHolder>,
+}
+
+/// The cluster's lock was broken.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct BrokenLock {
+    /// Its former holder.
+    broken: LockHolder,
+}
+
 pub(crate) fn run(global: &GlobalArguments, command: &LockCommand, output: &Output) -> Result<Exit, CommandError> {
     let spec = configuration(global, WhenMissing::Defaults)?.spec;
     let target = match command {
@@ -49,13 +64,13 @@ pub(crate) fn run(global: &GlobalArguments, command: &LockCommand, output: &Outp
     let mut client = MemberClient::connect(&address)?;
     let Some(holder) = client::holder(&mut client)? else {
         output.line("The cluster's lock is free.");
-        output.result(json!({ "holder": null }));
+        output.result(LockState { holder: None });
         return Ok(Exit::Done);
     };
     match command {
         LockCommand::Show(_) => {
             output.line(&format!("{holder}."));
-            output.result(json!({ "holder": holder }));
+            output.result(LockState { holder: Some(holder) });
             Ok(Exit::Deferred)
         }
         LockCommand::Break(BreakArguments { yes: false, .. }) => Err(CommandError::usage(format!(
@@ -69,7 +84,7 @@ pub(crate) fn run(global: &GlobalArguments, command: &LockCommand, output: &Outp
         LockCommand::Break(_) => {
             client::break_lock(&mut client)?;
             output.line(&format!("Broken: {holder}."));
-            output.result(json!({ "broken": holder }));
+            output.result(BrokenLock { broken: holder });
             Ok(Exit::Done)
         }
     }

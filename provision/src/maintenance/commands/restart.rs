@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::json;
 
 use crate::backup::commands as backup;
@@ -43,6 +45,15 @@ pub(crate) struct RestartArguments {
     /// Directory of the lock
     #[arg(long, value_name = "DIR", default_value = paths::MAINTENANCE_DIR, hide = true)]
     state_dir: PathBuf,
+}
+
+/// The member was restarted, and all members are healthy.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct RestartResult {
+    /// Always true.
+    restarted: bool,
+    /// The member to which leadership has moved; null if it has not moved.
+    leadership_to: Option<String>,
 }
 
 pub(crate) fn run(
@@ -82,6 +93,9 @@ pub(crate) fn run(
         None => "restarted, and all members are healthy".to_owned(),
     };
     output.log(StepStatus::Changed, PHASE, &text, json!({}));
-    output.result(json!({ "restarted": true, "leadership_to": restarted.new_leader }));
+    output.result(RestartResult {
+        restarted: true,
+        leadership_to: restarted.new_leader,
+    });
     Ok(Exit::Done)
 }

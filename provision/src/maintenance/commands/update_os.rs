@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -89,7 +90,7 @@ pub(crate) fn run(
         output,
     };
     let outcome = run.execute()?;
-    output.result(json!(outcome));
+    output.result(&outcome);
     Ok(if arguments.plan && outcome.has_work {
         Exit::ChangesPending
     } else {
@@ -97,9 +98,10 @@ pub(crate) fn run(
     })
 }
 
-/// What a run did, or with `--plan` would do. `--cluster` reads it from each host.
-#[derive(Debug, Serialize, Deserialize)]
+/// What a run did, or with `--plan` would do.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct UpdateResult {
+    /// The number of packages.
     updated: usize,
     pub(crate) rebooting: bool,
     /// Reported by the exit code.

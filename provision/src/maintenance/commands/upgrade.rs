@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::json;
 
 use super::restart::SERVE_TIMEOUT;
@@ -63,6 +65,28 @@ pub(crate) struct UpgradeArguments {
     /// Skip the backup
     #[arg(long)]
     no_backup: bool,
+}
+
+/// The running server was replaced with another version.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct UpgradedServer {
+    /// Always true.
+    changed: bool,
+    /// The version that runs now.
+    version: String,
+    /// The member to which leadership has moved; null if it has not moved.
+    leadership_to: Option<String>,
+    /// The binary of the version that ran before.
+    kept: PathBuf,
+}
+
+/// No running server had to be replaced: it has this version already, or it was stopped.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ServerVersion {
+    /// Whether a service was started or restarted, or a version on trial was kept.
+    changed: bool,
+    /// The version that runs now, or with `--plan` would run.
+    version: String,
 }
 
 pub(crate) fn run(
@@ -130,7 +154,10 @@ pub(crate) fn run(
             host.reload_manager()?;
         }
         let changed = has_outdated_services && !arguments.plan;
-        output.result(json!({ "changed": changed, "version": old.version }));
+        output.result(ServerVersion {
+            changed,
+            version: old.version.clone(),
+        });
         let start = if has_outdated_services {
             "This"
         } else {
@@ -204,12 +231,12 @@ pub(crate) fn run(
     let text = format!("version {} runs, and all members are healthy", new.version);
     let facts = json!({ "from": old.version, "to": new.version });
     output.log(StepStatus::Changed, PHASE, &text, facts);
-    output.result(json!({
-        "changed": true,
-        "version": new.version,
-        "leadership_to": outcome.new_leader,
-        "kept": old.path,
-    }));
+    output.result(UpgradedServer {
+        changed: true,
+        version: new.version,
+        leadership_to: outcome.new_leader,
+        kept: old.path,
+    });
     if arguments.back {
         show_way_forward(output);
     } else {
@@ -299,7 +326,10 @@ fn end_trial(
     );
     let facts = json!({ "to": new.version });
     output.log(StepStatus::Changed, PHASE, &text, facts);
-    output.result(json!({ "changed": true, "version": new.version }));
+    output.result(ServerVersion {
+        changed: true,
+        version: new.version.clone(),
+    });
     Ok(Exit::Done)
 }
 
@@ -324,7 +354,10 @@ fn start_stopped_server(
     );
     if arguments.plan {
         output.log(StepStatus::Pending, PHASE, &text, json!({}));
-        output.result(json!({ "changed": false, "version": new.version }));
+        output.result(ServerVersion {
+            changed: false,
+            version: new.version,
+        });
         return Ok(Exit::Done);
     }
     output.progress(&text);
@@ -348,7 +381,10 @@ fn start_stopped_server(
     let text = format!("version {} runs", program.version);
     let facts = json!({ "to": program.version });
     output.log(StepStatus::Changed, PHASE, &text, facts);
-    output.result(json!({ "changed": true, "version": program.version }));
+    output.result(ServerVersion {
+        changed: true,
+        version: program.version,
+    });
     if arguments.back {
         show_way_forward(output);
     }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::json;
 
 use crate::client::{
@@ -75,6 +77,14 @@ pub(crate) fn no_space_message(view: &ClusterView) -> String {
     )
 }
 
+/// The steps that the command would take.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct TurnPlan {
+    steps: Vec<String>,
+    /// What prevents the steps now; empty if they could run.
+    against: Vec<String>,
+}
+
 /// Shows the steps of a turn, including `work`, and what prevents them now.
 pub(crate) fn show_plan(view: &ClusterView, phase: &str, no_backup: bool, work: &[&str], output: &Output) -> Exit {
     let member = view.local_id;
@@ -100,7 +110,10 @@ pub(crate) fn show_steps_and_blockers(phase: &str, steps: &[&str], blockers: &[S
         let text = format!("not now: {why}");
         output.log(StepStatus::Warning, phase, &text, json!({}));
     }
-    output.result(json!({ "steps": steps, "against": blockers }));
+    output.result(TurnPlan {
+        steps: steps.iter().map(ToString::to_string).collect(),
+        against: blockers.to_vec(),
+    });
     if blockers.is_empty() {
         Exit::Done
     } else {

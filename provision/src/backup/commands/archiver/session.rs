@@ -6,7 +6,7 @@ use prost::Message;
 use proto::holdfastpb::PastMoment;
 use serde_json::json;
 
-use super::{Archiver, ArchiverRole, CHECK_INTERVAL, PHASE};
+use super::{ArchivedLog, Archiver, ArchiverRole, CHECK_INTERVAL, PHASE};
 use crate::backup::ahead::{self, Ahead, Records};
 use crate::backup::archive::{self, ArchiveStore, EntryChecksum, IDLE_INTERVAL, Segment, SegmentChain, SegmentWriter};
 use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Incarnation, Lineage};
@@ -375,7 +375,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         let text = format!("entries up to {last} are in {}", self.storage.display_location());
         let output = self.archiver.output;
         output.log(StepStatus::Ok, PHASE, &text, json!({ "last": last }));
-        output.result(json!({ "last": last }));
+        output.result(ArchivedLog { last });
         Ok(())
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::common::{DefragArguments, PHASE, free_disk_space, history_path, report_defer, report_done, report_skip};
+use super::results::{ClusterDefragPlan, ClusterDefragResult, Decision, DefragmentedMember};
 use crate::client::{
     self, AcquireResult, Alarm, ClusterLock, ClusterView, MemberAddress, MemberClient, MemberError, MemberMetrics,
     MemberStatus, MemberView, acquire_lock, inspect_cluster_without, parallel_map,
@@ -203,8 +204,11 @@ impl<'a> ClusterDefrag<'a> {
             Some(step) => self.log(StepStatus::Pending, &format!("the first step would be: {step}")),
             None => self.log(StepStatus::Ok, NOTHING),
         }
-        let first = first.as_deref().unwrap_or(NOTHING);
-        self.output.result(json!({ "first": first, "against": blockers }));
+        let first = first.unwrap_or_else(|| NOTHING.to_owned());
+        self.output.result(ClusterDefragPlan {
+            first,
+            against: blockers,
+        });
         Exit::Done
     }
 
@@ -306,19 +310,20 @@ impl<'a> ClusterDefrag<'a> {
         let members: Vec<_> = outcome
             .done
             .iter()
-            .map(|done| {
-                json!({
-                    "member": done.member.to_string(),
-                    "size_before": done.before.bytes(),
-                    "size_after": done.after.bytes(),
-                })
+            .map(|done| DefragmentedMember {
+                member: done.member,
+                size_before: done.before.bytes(),
+                size_after: done.after.bytes(),
             })
             .collect();
         for why in &outcome.deferred {
             self.log(StepStatus::Skipped, &format!("defer: {why}"));
         }
-        self.output
-            .result(json!({ "decision": "run", "members": members, "put_off": outcome.deferred }));
+        self.output.result(ClusterDefragResult {
+            decision: Decision::Run,
+            members,
+            put_off: outcome.deferred.clone(),
+        });
         Ok(Exit::Done)
     }
 

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde_json::{Value, json};
 
+use super::results::{Decision, DefragVerdict};
 use crate::config::{ByteSize, HttpUrl, Spec};
 use crate::exit_code::Exit;
 use crate::host::arguments::is_run_by_unit;
@@ -64,22 +65,25 @@ pub(super) fn report_done(arguments: &DefragArguments, output: &Output, text: &s
 
 /// Reports the decision of `--plan` to defragment.
 pub(super) fn report_would_run(output: &Output, why: &str) -> Exit {
-    report_decision(output, StepStatus::Pending, "run", why);
+    report_decision(output, StepStatus::Pending, Decision::Run, why);
     Exit::Done
 }
 
 pub(super) fn report_skip(output: &Output, why: &str) -> Exit {
-    report_decision(output, StepStatus::Skipped, "skip", why);
+    report_decision(output, StepStatus::Skipped, Decision::Skip, why);
     Exit::Done
 }
 
 pub(super) fn report_defer(output: &Output, why: &str) -> Exit {
-    report_decision(output, StepStatus::Skipped, "defer", why);
+    report_decision(output, StepStatus::Skipped, Decision::Defer, why);
     Exit::Deferred
 }
 
-fn report_decision(output: &Output, status: StepStatus, decision: &str, why: &str) {
-    let text = format!("{decision}: {why}");
+fn report_decision(output: &Output, status: StepStatus, decision: Decision, why: &str) {
+    let text = format!("{}: {why}", decision.name());
     output.log(status, PHASE, &text, json!({ "decision": decision }));
-    output.result(json!({ "decision": decision, "why": why }));
+    output.result(DefragVerdict {
+        decision,
+        why: why.to_owned(),
+    });
 }

@@ -3,6 +3,7 @@
 mod cluster;
 mod common;
 mod recover_space;
+pub(crate) mod results;
 mod single;
 mod space_advice;
 mod space_state;
@@ -23,6 +24,7 @@ use crate::output::{Output, StepStatus};
 use crate::paths;
 use cluster::ClusterDefrag;
 use common::PHASE;
+use results::{Decision, DefragVerdict};
 
 pub(crate) fn run(
     global: &GlobalArguments,
@@ -52,9 +54,12 @@ fn decide_and_run(
         LockAttempt::Acquired(lock) => Some(lock),
         LockAttempt::NotNeeded => None,
         LockAttempt::Busy => {
-            let facts = json!({ "decision": "defer" });
+            let facts = json!({ "decision": Decision::Defer });
             output.log(StepStatus::Skipped, PHASE, MAINTENANCE_BUSY, facts);
-            output.result(json!({ "decision": "defer", "why": MAINTENANCE_BUSY }));
+            output.result(DefragVerdict {
+                decision: Decision::Defer,
+                why: MAINTENANCE_BUSY.to_owned(),
+            });
             return Ok(Exit::Deferred);
         }
     };

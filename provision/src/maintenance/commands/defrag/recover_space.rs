@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::cluster::ClusterDefrag;
 use super::common::{PHASE, report_defer, report_skip};
+use super::results::{Decision, DefragVerdict};
 use super::space_advice;
 use super::space_state::{Forecast, SpaceState};
 use crate::client::{
@@ -70,7 +71,10 @@ fn recover(job: &ClusterDefrag<'_>, view: &ClusterView) -> Result<Exit, CommandE
     if !state.refusals.is_empty() && !state.is_store_full() {
         let why = "only deleting keys or a larger budget helps";
         let exit = report_end(job, &state)?;
-        job.output.result(json!({ "decision": "refuse", "why": why }));
+        job.output.result(DefragVerdict {
+            decision: Decision::Refuse,
+            why: why.to_owned(),
+        });
         return Ok(exit);
     }
 

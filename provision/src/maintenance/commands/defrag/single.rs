@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::common::{
     DefragArguments, PHASE, free_disk_space, history_path, report_defer, report_done, report_skip, report_would_run,
 };
+use super::results::{Decision, DefragVerdict, SingleDefragResult};
 use crate::client::{self, Alarm, MemberAddress, MemberClient, MemberError, MemberMetrics, MemberStatus};
 use crate::command::CommandError;
 use crate::config::{ByteSize, Spec};
@@ -46,7 +47,10 @@ pub(super) fn run(
         DefragDecision::Skip { why } => Ok(report_skip(output, &why)),
         DefragDecision::Defer { why } => Ok(report_defer(output, &why)),
         DefragDecision::Unhealthy { why } => {
-            output.result(json!({ "decision": "refuse", "why": why }));
+            output.result(DefragVerdict {
+                decision: Decision::Refuse,
+                why: why.clone(),
+            });
             Err(RollingError::Unhealthy {
                 url: url.to_string(),
                 why,
@@ -126,11 +130,11 @@ fn defragment(
         took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
     };
     maintenance::record_defrag(&history_path(&arguments.state_dir), defrag)?;
-    output.result(json!({
-        "decision": "run",
-        "size_before": defrag.size_before,
-        "size_after": defrag.size_after,
-        "took_ms": defrag.took_ms,
-    }));
+    output.result(SingleDefragResult {
+        decision: Decision::Run,
+        size_before: defrag.size_before,
+        size_after: defrag.size_after,
+        took_ms: defrag.took_ms,
+    });
     Ok(Exit::Done)
 }
