@@ -261,6 +261,8 @@ impl ReturnToEtcd<'_> {
         let spec = configuration(self.global, WhenMissing::Refuse)?.spec;
         self.rollback.keeper.stop_and_disable(spec.data_dir.as_path())?;
         ownership::claim(&spec)?;
+
+        // Not through `converge`, whose refusals would leave the host without any server.
         let mut prepared = prepare(self.global, WhenMissing::Refuse)?;
         let plan = setup::plan_files(&prepared, Goal::Serving, false);
         setup::execute::files(&mut prepared, &plan, self.output)?;

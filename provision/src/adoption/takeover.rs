@@ -387,6 +387,7 @@ struct Takeover<'a> {
 }
 
 impl Takeover<'_> {
+    /// Not through `converge`: the adoption holds the host's lock and its turn, and etcd runs on the data between two calls.
     fn apply(&self, goal: Goal) -> Result<PreparedTarget, CommandError> {
         let mut prepared = prepare(self.global, WhenMissing::Refuse)?;
         let plan = setup::plan_files(&prepared, goal, self.overwrite_drift);

@@ -2,12 +2,13 @@
 
 use super::execute::turn::{self, Turn};
 use super::plan::{self, Goal, MemberFacts, Plan};
-use super::{Request, RestartPolicy, confirm, execute, founding, observe};
+use super::{Activation, Request, confirm, execute, founding, observe};
 use crate::checks::preflight;
 use crate::client::MemberStatus;
 use crate::command::{CommandError, guard};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ConfigVersion, GlobalArguments};
+use crate::host::lock::FileLock;
 use crate::host::prepare::{PreparedTarget, lock_host};
 use crate::output::Output;
 use crate::pki;
@@ -37,69 +38,160 @@ impl Outcome {
     }
 }
 
-/// Three steps change what the plan depends on, and so end a round: the wait for this host's turn, the mount of the data
-/// disk, and the wait for the other first members. Each happens at most once.
+/// Why a run ends before it has executed its plan.
+enum Stop {
+    Shown(Exit),
+    Failed(CommandError),
+}
+
+impl From<CommandError> for Stop {
+    fn from(error: CommandError) -> Stop {
+        Stop::Failed(error)
+    }
+}
+
 pub(crate) fn converge(global: &GlobalArguments, request: &Request, output: &Output) -> Result<Outcome, CommandError> {
-    let request = &mut request.clone();
-    let mut lock = (!request.is_plan).then(|| lock_host(global)).transpose()?;
-    let mut prepared = observe::target(global, request)?;
-    confirm::show_configuration(&prepared, request, output);
+    match run(global, request, output) {
+        Ok(converged) => Ok(Outcome::Done(Box::new(converged))),
+        Err(Stop::Shown(exit)) => Ok(Outcome::Shown(exit)),
+        Err(Stop::Failed(error)) => Err(error),
+    }
+}
 
-    let (mut turn, mut mounted, mut is_cleared_to_start) = (None, None, !request.starts_member());
-    loop {
-        // 1. Observe, and 2. plan.
-        confirm::losses::refuse_lost_file(&prepared)?;
-        let member = observe::member(&prepared)?;
-        let mut plan = plan_all(&prepared, &member, request);
+/// Three steps change what the plan depends on, so a new plan follows each of them.
+fn run(global: &GlobalArguments, request: &Request, output: &Output) -> Result<Converged, Stop> {
+    let mut run = Run::begin(global, request, output)?;
+    let mut plan = run.confirmed_plan()?;
 
-        // 3. Confirm.
-        if !is_cleared_to_start && plan.conflicts.is_empty() {
-            confirm::refuse_empty_start(&prepared, request, output)?;
+    // The files may be edited while the host waits.
+    let turn = run.wait_for_turn(&plan)?;
+    if turn.is_some() {
+        plan = run.confirmed_plan()?;
+    }
+
+    // The disk may bring a store, and the checks measure it.
+    let mut mounted = None;
+    if run.mount_disk(&plan)? {
+        mounted = Some(plan.disk);
+        plan = run.confirmed_plan()?;
+    }
+
+    // A new store needs the list of the first members, and their certificates.
+    if run.prepare_start(&plan)? {
+        plan = run.confirmed_plan()?;
+    }
+
+    plan.disk = mounted.unwrap_or(plan.disk);
+    Ok(execute::all(run.prepared, plan, turn.as_ref(), &run.request, output)?)
+}
+
+struct Run<'a> {
+    global: &'a GlobalArguments,
+    /// With the consents that the operator has typed.
+    request: Request,
+    output: &'a Output,
+    /// `None` if the plan is only shown.
+    lock: Option<FileLock>,
+    prepared: PreparedTarget,
+    is_first_plan: bool,
+    /// Whether the member may start: no store is lost, and the host has passed its checks.
+    is_cleared_to_start: bool,
+}
+
+impl<'a> Run<'a> {
+    fn begin(global: &'a GlobalArguments, request: &Request, output: &'a Output) -> Result<Run<'a>, CommandError> {
+        let lock = (!request.is_plan).then(|| lock_host(global)).transpose()?;
+        let prepared = observe::target(global, request)?;
+        confirm::show_configuration(&prepared, request, output);
+        Ok(Run {
+            global,
+            request: request.clone(),
+            output,
+            lock,
+            prepared,
+            is_first_plan: true,
+            is_cleared_to_start: !request.starts_member(),
+        })
+    }
+
+    /// Observes, plans and confirms. Returns a plan only if it is to be executed.
+    fn confirmed_plan(&mut self) -> Result<Plan, Stop> {
+        let (prepared, request, output) = (&self.prepared, &mut self.request, self.output);
+        confirm::losses::refuse_lost_file(prepared)?;
+        let member = observe::member(prepared)?;
+        let plan = plan_all(prepared, &member, request);
+
+        let has_conflicts = !plan.conflicts.is_empty();
+        if !self.is_cleared_to_start && !has_conflicts {
+            confirm::refuse_empty_start(prepared, request, output)?;
         }
-        confirm::refuse_change(&prepared, &member, &plan, request)?;
-        if plan.conflicts.is_empty() && turn.is_none() && mounted.is_none() {
-            confirm::requirements::refuse_unmet(&prepared, &plan)?;
+        confirm::refuse_change(prepared, &member, &plan, request)?;
+        if std::mem::take(&mut self.is_first_plan) && !has_conflicts {
+            confirm::requirements::refuse_unmet(prepared, &plan)?;
         }
-        if request.is_plan || !plan.conflicts.is_empty() {
-            return confirm::preview(&prepared, &plan, request, global, output).map(Outcome::Shown);
+        if request.is_plan || has_conflicts {
+            return Err(Stop::Shown(confirm::preview(
+                prepared,
+                &plan,
+                request,
+                self.global,
+                output,
+            )?));
         }
+
         let name = prepared.configuration.spec.token.as_str();
         guard::require_consent(&plan.losses, &mut request.consents, name, output)?;
+        Ok(plan)
+    }
 
-        // 4. Execute. The wait for a turn must not block the other commands on this host.
-        if request.restart == RestartPolicy::InTurn
-            && turn.is_none()
-            && let Some(member) = turn::member_to_restart(&prepared, &plan)
+    /// Returns `None` at once, unless the plan restarts a member of a cluster.
+    fn wait_for_turn(&mut self, plan: &Plan) -> Result<Option<Turn>, CommandError> {
+        if self.request.activation != Activation::RestartInTurn {
+            return Ok(None);
+        }
+        let Some(member) = turn::member_to_restart(&self.prepared, plan) else {
+            return Ok(None);
+        };
+
+        // The wait must not block the other commands on this host.
+        self.lock = None;
+        let turn = Turn::wait(
+            &self.prepared.configuration.spec,
+            member,
+            self.request.wait,
+            self.output,
+        )?;
+        self.lock = Some(lock_host(self.global)?);
+        self.prepared = observe::target(self.global, &self.request)?;
+        Ok(Some(turn))
+    }
+
+    /// Returns whether the data disk had to be mounted.
+    fn mount_disk(&mut self, plan: &Plan) -> Result<bool, CommandError> {
+        let has_mounted = execute::mount_disk(&self.prepared, plan, self.output)?;
+        if has_mounted {
+            self.prepared.refresh()?;
+        }
+        Ok(has_mounted)
+    }
+
+    /// Checks the host before its member starts. Returns whether it has then begun to found a cluster.
+    fn prepare_start(&mut self, plan: &Plan) -> Result<bool, Stop> {
+        if std::mem::replace(&mut self.is_cleared_to_start, true) {
+            return Ok(false);
+        }
+        let is_first_member = founding::must_bootstrap(&self.prepared)?;
+        if confirm::needs_check(&self.prepared, plan, &self.request)
+            && !preflight::passes(&self.prepared.configuration.spec, self.output)?
         {
-            drop(lock.take());
-            turn = Some(Turn::wait(&prepared.configuration.spec, member, request.wait, output)?);
-            lock = Some(lock_host(global)?);
-            prepared = observe::target(global, request)?;
-            continue;
+            return Err(Stop::Shown(Exit::CheckFailed));
         }
 
-        // The disk may bring a store, and the checks measure it.
-        if mounted.is_none() && execute::mount_disk(&prepared, &plan, output)? {
-            mounted = Some(plan.disk);
-            prepared.refresh()?;
-            continue;
+        let founds_cluster = plan.changes_host() && (is_first_member || self.request.recreate.is_some());
+        if founds_cluster {
+            founding::begin(&mut self.prepared, &self.request, self.output)?;
         }
-
-        if !std::mem::replace(&mut is_cleared_to_start, true) {
-            let is_first_member = founding::must_bootstrap(&prepared)?;
-            if confirm::needs_check(&prepared, &plan, request)
-                && !preflight::passes(&prepared.configuration.spec, output)?
-            {
-                return Ok(Outcome::Shown(Exit::CheckFailed));
-            }
-            if plan.changes_host() && (is_first_member || request.recreate.is_some()) {
-                founding::begin(&mut prepared, request, output)?;
-                continue;
-            }
-        }
-
-        plan.disk = mounted.unwrap_or(plan.disk);
-        return execute::all(prepared, plan, turn.as_ref(), request, output).map(|done| Outcome::Done(Box::new(done)));
+        Ok(founds_cluster)
     }
 }
 
@@ -115,7 +207,7 @@ pub(crate) fn plan_files(prepared: &PreparedTarget, goal: Goal, overwrite_drift:
 /// Also has the steps that need a serving member.
 pub(crate) fn plan_all(prepared: &PreparedTarget, member: &MemberFacts, request: &Request) -> Plan {
     let mut plan = plan_files(prepared, request.goal, request.overwrite_drift);
-    if request.restart == RestartPolicy::Never {
+    if request.is_reload() {
         plan.keep_unit_states(prepared.facts.state.enabled_units.as_deref().unwrap_or_default());
     }
     if prepared.configuration.version == ConfigVersion::Applied {
@@ -134,7 +226,10 @@ pub(crate) fn plan_all(prepared: &PreparedTarget, member: &MemberFacts, request:
     plan
 }
 
-/// Plans and executes the files and units, as one step of an operation that holds the host's lock, such as a join.
+/// Plans and executes the files and units, as one step of a join, a recovery or a bake.
+///
+/// These cannot use [`converge`]. They already hold the host's lock, have had their own plan confirmed, and decide
+/// themselves whether the member may start without data.
 pub(crate) fn apply_files(prepared: &mut PreparedTarget, goal: Goal, output: &Output) -> Result<(), CommandError> {
     let mut plan = plan_files(prepared, goal, false);
     if prepared.configuration.version == ConfigVersion::Applied {

@@ -20,4 +20,4 @@ mod request;
 pub(crate) mod summary;
 
 pub(crate) use converge::{Converged, Outcome, apply_files, converge, plan_all, plan_files};
-pub(crate) use request::{Checks, Request, RestartPolicy};
+pub(crate) use request::{Activation, Checks, Request};

@@ -16,7 +16,7 @@ pub(crate) struct Request {
     pub(crate) when_missing: WhenMissing,
     pub(crate) overwrite_drift: bool,
     pub(crate) consents: Vec<Consent>,
-    pub(crate) restart: RestartPolicy,
+    pub(crate) activation: Activation,
     /// How long to wait for the other first members, or for this host's turn.
     pub(crate) wait: Duration,
     pub(crate) checks: Checks,
@@ -26,14 +26,15 @@ pub(crate) struct Request {
     pub(crate) ends_first_boot: bool,
 }
 
-/// When the member may be restarted.
+/// How a change reaches the running server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RestartPolicy {
-    /// The run is a reload, which also leaves stopped timers and the membership alone.
-    Never,
-    /// Without waiting for the other members.
-    Now,
-    InTurn,
+pub(crate) enum Activation {
+    /// Refuses a change that needs a restart, and leaves stopped timers and the membership alone.
+    Reload,
+    /// Restarts it if necessary, without waiting for the other members.
+    RestartNow,
+    /// Restarts it if necessary, when the cluster can spare it.
+    RestartInTurn,
 }
 
 /// Whether a host is checked before its server starts, and searched for the backups of an earlier store.
@@ -53,11 +54,19 @@ impl Request {
             when_missing: WhenMissing::Refuse,
             overwrite_drift: false,
             consents: Vec::new(),
-            restart: RestartPolicy::InTurn,
+            activation: Activation::RestartInTurn,
             wait: Duration::ZERO,
             checks: Checks::Skip,
             recreate: None,
             ends_first_boot: false,
+        }
+    }
+
+    /// Applies the whole configuration without a restart, or nothing.
+    pub(crate) fn reload() -> Request {
+        Request {
+            activation: Activation::Reload,
+            ..Request::apply()
         }
     }
 
@@ -71,6 +80,10 @@ impl Request {
             ends_first_boot: true,
             ..Request::apply()
         }
+    }
+
+    pub(super) fn is_reload(&self) -> bool {
+        self.activation == Activation::Reload
     }
 
     pub(super) fn starts_member(&self) -> bool {

@@ -14,7 +14,7 @@ use crate::paths::{CONFIG_FILE, SERVER_UNIT};
 use crate::setup::confirm::{losses, reload};
 use crate::setup::observe::member_with;
 use crate::setup::plan::{MemberFacts, Phase, Plan, Step};
-use crate::setup::{Request, RestartPolicy, plan_all};
+use crate::setup::{Request, plan_all};
 
 pub(super) fn observe(global: &GlobalArguments) -> Result<Drift, CommandError> {
     let edited = prepare(&global.edited(), WhenMissing::Refuse)?;
@@ -66,10 +66,7 @@ fn member(edited: &PreparedTarget) -> Result<MemberFacts, CommandError> {
 }
 
 fn is_reloadable(edited: &PreparedTarget, member: &MemberFacts) -> bool {
-    let request = Request {
-        restart: RestartPolicy::Never,
-        ..Request::apply()
-    };
+    let request = Request::reload();
     let plan = plan_all(edited, member, &request);
     !plan.is_empty() && plan.losses.is_empty() && reload::refusal(edited, &plan).is_none()
 }

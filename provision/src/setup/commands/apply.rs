@@ -11,7 +11,7 @@ use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::WhenMissing;
 use crate::output::Output;
-use crate::setup::{Converged, Outcome, Request, RestartPolicy, confirm, converge, summary};
+use crate::setup::{Activation, Converged, Outcome, Request, confirm, converge, summary};
 
 #[derive(Debug, Args)]
 pub(crate) struct ApplyArguments {
@@ -44,10 +44,10 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
         when_missing,
         overwrite_drift: arguments.overwrite_drift,
         consents: arguments.allow.clone(),
-        restart: if arguments.now {
-            RestartPolicy::Now
+        activation: if arguments.now {
+            Activation::RestartNow
         } else {
-            RestartPolicy::InTurn
+            Activation::RestartInTurn
         },
         wait: arguments.wait.as_duration(),
         ..Request::apply()

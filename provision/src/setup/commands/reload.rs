@@ -17,7 +17,7 @@ use crate::output::Output;
 use crate::paths::{RELOAD_MARKER, SERVER_UNIT};
 use crate::setup::execute::ApplyError;
 use crate::setup::observe::overridden_edits;
-use crate::setup::{Converged, Outcome, Request, RestartPolicy, converge};
+use crate::setup::{Converged, Outcome, Request, converge};
 
 /// How long the completion waits for another command, such as an upgrade with its trial.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -36,10 +36,7 @@ pub(crate) fn run(
     arguments: &ReloadArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let request = Request {
-        restart: RestartPolicy::Never,
-        ..Request::apply()
-    };
+    let request = Request::reload();
     let outcome = if arguments.resume {
         resume(global, &request, output)
     } else {

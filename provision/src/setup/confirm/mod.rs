@@ -12,7 +12,7 @@ pub(crate) use self::show::{refuse_conflicts, show};
 use super::execute::DISK_PHASE;
 use super::observe::{hidden_files, overridden_edits, schedules, store, unit_overrides};
 use super::plan::{MemberFacts, Plan};
-use super::{Checks, Request, RestartPolicy, first_boot_state};
+use super::{Checks, Request, first_boot_state};
 use crate::backup::ahead;
 use crate::checks;
 use crate::command::guard::{self, Consent};
@@ -90,7 +90,7 @@ pub(super) fn refuse_change(
     plan: &Plan,
     request: &Request,
 ) -> Result<(), CommandError> {
-    if request.restart == RestartPolicy::Never {
+    if request.is_reload() {
         guard::refuse_any(&plan.losses)?;
         reload::refusal(prepared, plan).map_or(Ok(()), Err)?;
         return refuse_clients_without_member(prepared, member, plan, request);

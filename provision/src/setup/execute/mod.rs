@@ -19,7 +19,7 @@ pub(crate) use self::steps::{ApplyError, execute, record_cluster, request_store}
 use self::turn::Turn;
 use super::observe::{status_with_leader, store};
 use super::plan::{Plan, Step};
-use super::{Checks, Converged, Request, RestartPolicy, founding};
+use super::{Checks, Converged, Request, founding};
 use crate::backup::ahead;
 use crate::client::{self, MemberAddress, MemberClient, peer_address};
 use crate::clock;
@@ -62,7 +62,7 @@ pub(super) fn all(
 ) -> Result<Converged, CommandError> {
     match turn {
         Some(turn) => turn.execute(&mut prepared, &plan, output)?,
-        None if request.restart == RestartPolicy::Never => reload(&mut prepared, &plan, output)?,
+        None if request.is_reload() => reload(&mut prepared, &plan, output)?,
         None if request.starts_member() && !plan.changes_host() => {}
         None => move_data_and_execute(&mut prepared, &plan, output)?,
     }

@@ -13,7 +13,7 @@ pub(crate) mod unit_overrides;
 
 use super::confirm::reload;
 use super::plan::{Goal, MemberFacts, PlanOptions};
-use super::{Request, RestartPolicy, first_boot_state};
+use super::{Request, first_boot_state};
 use crate::applications::single_host;
 use crate::backup::local_member::OwnUrls;
 use crate::checks::has_data;
@@ -31,7 +31,7 @@ use crate::pki::{self, CertDir};
 /// The configuration, and the state of its files and units.
 pub(super) fn target(global: &GlobalArguments, request: &Request) -> Result<PreparedTarget, CommandError> {
     match prepare(global, request.when_missing) {
-        Err(error) if request.restart == RestartPolicy::Never => {
+        Err(error) if request.is_reload() => {
             let key = reload::invalid_key(&error).unwrap_or_else(|| "that".to_owned());
             Err(error.hint(Hint::run(
                 format!("correct {key}, and run"),

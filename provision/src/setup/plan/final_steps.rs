@@ -7,7 +7,7 @@ use crate::config::{Cluster, Spec, Stage, TlsMode};
 use crate::host::facts::Facts;
 use crate::host::render::PKI_UNIT;
 use crate::paths::SERVER_UNIT;
-use crate::setup::{Request, RestartPolicy};
+use crate::setup::Request;
 
 pub(crate) struct MemberFacts {
     /// `None` unless the member has a leader.
@@ -41,7 +41,7 @@ pub(crate) fn final_steps(
     if !member.clients.changes.is_empty() {
         steps.push(FinalStep::SetClients(member.clients.changes.clone()));
     }
-    if request.restart == RestartPolicy::Never {
+    if request.is_reload() {
         return steps;
     }
 
