@@ -291,8 +291,10 @@ durations: binaries ## Copy the times of the last test runs to tests/estimates.t
 	@$(RUNNER) all --update-table
 
 .PHONY: manual
-manual: binaries ## Regenerate the generated pages in docs/reference
-	UPDATE_GOLDEN=1 tests/tools/cargo-test-named --workspace --lib --test it -- generated_reference_pages_are_current
+manual: binaries ## Regenerate the generated pages in docs/reference, and the schemas
+	UPDATE_GOLDEN=1 tests/tools/cargo-test-named --workspace --lib --test it -- generated_reference_pages_are_current generated_schemas_are_current
+	UPDATE_GOLDEN=1 tests/tools/cargo-test-named --workspace --lib -- schemas_of_the_builder_are_current
+	UPDATE_GOLDEN=1 tests/tools/cargo-test-named --workspace --test it -- released_keys_keep_their_types
 
 .PHONY: bench-kubernetes
 bench-kubernetes: etcd-stable drivers release ## Compare CPU time with etcd's under the newest kube-apiserver

@@ -123,7 +123,7 @@ const SYSTEM_PROGRAMS: &[&str] = &[
 ];
 
 /// The pages at the top of the checkout, and all below `docs`.
-fn pages() -> Vec<Page> {
+pub(crate) fn pages() -> Vec<Page> {
     let is_page = |path: &&PathBuf| {
         path.extension().is_some_and(|extension| extension == "md")
             && (path.starts_with("docs") || TOP_PAGES.iter().any(|name| *path == Path::new(name)))
@@ -638,7 +638,7 @@ impl SpanKind<'_> {
             _ if !is_one_word || span.starts_with(['/', '.']) => SpanKind::Other,
             _ if is_file || (span.contains('/') && checkout().join(first).is_dir()) => SpanKind::Path,
             _ if span.starts_with("etcd_") || span.starts_with("holdfast_") => SpanKind::Metric,
-            _ if sections.contains(first) && is_key(rest) && !span.ends_with(".db") => SpanKind::Setting,
+            _ if sections.contains(first) && is_key(rest) && !["db", "json"].contains(&rest) => SpanKind::Setting,
             _ => SpanKind::Other,
         }
     }

@@ -65,6 +65,7 @@ mod reload;
 mod replay;
 mod restore_origins;
 mod runbook_commands;
+mod schemas;
 mod scripts;
 mod scrub;
 mod service;

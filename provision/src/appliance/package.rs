@@ -26,6 +26,18 @@ const SERVER_PAGE: &str = include_str!("../../../packaging/holdfast.8");
 pub(crate) const RUNBOOK: &str = include_str!("../../../docs/runbook.md");
 const COPYRIGHT: &str = include_str!("../../../packaging/debian/copyright");
 
+/// The name and the content of a committed schema.
+macro_rules! schema {
+    ($name:literal) => {
+        (
+            $name,
+            include_str!(concat!("../../../templates/usr/share/holdfast/schemas/", $name)),
+        )
+    };
+}
+const SCHEMAS: [(&str, &str); 2] = [schema!("provision.json"), schema!("cluster.json")];
+const BUILDER_SCHEMAS: [(&str, &str); 1] = [schema!("image.json")];
+
 /// All files of the package for hosts, in no particular order.
 pub(crate) fn files(program: &clap::Command) -> Result<Vec<PackagedFile>, RenderError> {
     let mut files = Vec::new();
@@ -77,6 +89,7 @@ pub(crate) fn files(program: &clap::Command) -> Result<Vec<PackagedFile>, Render
     add(format!("{DOC_DIR}/runbook.md"), RUNBOOK.to_owned(), false);
     let example = render::commented_out_config(None)?.replace(paths::CONFIG_FILE, "provision.toml");
     add(format!("{DOC_DIR}/examples/provision.toml"), example, false);
+    files.extend(SCHEMAS.map(schema_file));
     Ok(files)
 }
 
@@ -96,7 +109,16 @@ pub(crate) fn builder_files(program: &clap::Command) -> Vec<PackagedFile> {
         content: COPYRIGHT.to_owned(),
         is_compressed: false,
     });
+    files.extend(BUILDER_SCHEMAS.map(schema_file));
     files
+}
+
+fn schema_file((name, content): (&str, &str)) -> PackagedFile {
+    PackagedFile {
+        path: format!("{}/{name}", provision_base::schema::INSTALLED_DIR),
+        content: content.to_owned(),
+        is_compressed: false,
+    }
 }
 
 /// Whether a manual page is about `provision image`.
@@ -134,6 +156,7 @@ mod tests {
             "/usr/share/fish/vendor_completions.d/provision.fish",
             "/usr/share/man/man8/provision-bootstrap.8",
             "/usr/share/man/man8/holdfast.8",
+            "/usr/share/holdfast/schemas/provision.json",
         ] {
             assert!(paths.contains(&path), "{path} is not among {paths:?}");
         }

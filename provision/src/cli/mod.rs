@@ -10,6 +10,8 @@ mod reference_tests;
 mod rules;
 #[cfg(test)]
 mod rules_tests;
+#[cfg(test)]
+mod schema_tests;
 mod table;
 
 use std::ffi::OsString;

@@ -20,18 +20,24 @@ const VALIDITY_MIN: TimeSpan = TimeSpan::from_hours(24);
 const NAME_BYTES_MAX: usize = 64;
 const KUBERNETES_PREFIX: &str = "/registry/";
 
-/// One table.
+/// One application.
 #[derive(Clone, Debug, PartialEq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ClientEntry {
+    /// The application's user, and the common name of its certificate.
     pub(crate) name: String,
+    /// The prefixes that it may read and watch. The empty prefix stands for all keys.
     #[serde(default)]
     pub(crate) read: Vec<String>,
+    /// The prefixes that it may read, watch and write.
     #[serde(default)]
     pub(crate) write: Vec<String>,
+    /// Whether it is an API server of Kubernetes, which gets all permissions.
     #[serde(default)]
     pub(crate) kubernetes: bool,
+    /// How long its certificate is valid; at least a day. By default as long as the members' certificates.
     validity: Option<TimeSpan>,
+    /// A size limit for each prefix that it may write.
     budget: Option<ByteSize>,
 }
 

@@ -43,7 +43,11 @@ impl<T: JsonSchema> JsonSchema for Spanned<T> {
     }
 
     fn schema_name() -> Cow<'static, str> {
-        T::schema_name()
+        format!("Spanned{}", T::schema_name()).into()
+    }
+
+    fn schema_id() -> Cow<'static, str> {
+        format!("Spanned<{}>", T::schema_id()).into()
     }
 
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {

@@ -26,5 +26,7 @@ pub(crate) mod situation;
 mod starter;
 
 pub(crate) use file::listeners::{KEYS_OF_CLUSTER_FILE, is_default_of_cluster_file};
+#[cfg(test)]
+pub(crate) use file::schema as cluster_file_schema;
 pub(crate) use file::{ClusterFile, HostEntry};
 pub(crate) use remote::{LONG_LIMIT, SHORT_LIMIT};

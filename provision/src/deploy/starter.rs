@@ -195,10 +195,10 @@ impl Starter {
     }
 
     pub(crate) fn text(&self) -> String {
-        let mut text = "# A cluster, for: provision deploy FILE\n\
+        let mut text = provision_base::schema::directive("cluster.json");
+        text += "# A cluster, for: provision deploy FILE\n\
              # Any key of provision.toml (see: provision init-config) applies to all hosts; in [[hosts]], to that host.\n\
-             # A key that is not set here has the value of the hosts' image, or else its default.\n\n"
-            .to_owned();
+             # A key that is not set here has the value of the hosts' image, or else its default.\n\n";
         text += &self.shared_text();
         text.extend(self.fast_timing_offer());
         let path = |path: &PathBuf| Value::from(path.to_string_lossy().as_ref());

@@ -13,6 +13,12 @@ use serde_json::{Value, json};
 /// Where the packages install the schemas.
 pub const INSTALLED_DIR: &str = "/usr/share/holdfast/schemas";
 
+/// The first line of a TOML file, from which editors learn its schema.
+#[must_use]
+pub fn directive(name: &str) -> String {
+    format!("#:schema file://{INSTALLED_DIR}/{name}\n")
+}
+
 /// The value of the key `result` in a command's last line. Only [`command_results!`](crate::command_results) implements this
 /// trait, so every result is in a schema.
 pub trait CommandResult: Serialize {}

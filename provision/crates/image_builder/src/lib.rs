@@ -11,6 +11,8 @@ mod base;
 mod boot_test;
 mod description;
 mod package;
+#[cfg(test)]
+mod schema_tests;
 mod support;
 mod vm;
 

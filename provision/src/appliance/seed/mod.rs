@@ -6,7 +6,7 @@
 
 mod directory;
 mod disk;
-mod settings;
+pub(crate) mod settings;
 mod user_data;
 
 pub(crate) use directory::{SeedFiles, SeedSet, write_seeds};

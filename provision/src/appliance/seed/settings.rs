@@ -26,17 +26,25 @@ const ANY_INTERFACE: &str = "e*";
 /// The kernel's limit.
 const INTERFACE_BYTES_MAX: usize = 15;
 
+/// What provision seeds writes for the first boot.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct RawSettings {
+pub(crate) struct RawSettings {
+    /// The public keys of root, or files of them.
     #[serde(default)]
     ssh_keys: Vec<String>,
+    /// The time until all hosts must have joined, up to 30 days. By default 24 hours.
     lifetime: Option<TimeSpan>,
+    /// Makes the host's address static. By default it comes from DHCP.
     prefix_length: Option<u8>,
+    /// The gateway, with a static address.
     gateway: Option<IpAddr>,
+    /// The name servers, with a static address.
     #[serde(default)]
     dns: Vec<IpAddr>,
+    /// The name of the interface for the static address.
     interface: Option<String>,
+    /// The MAC address of the interface for the static address.
     mac: Option<String>,
 }
 

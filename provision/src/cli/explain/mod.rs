@@ -7,7 +7,7 @@
 mod checks;
 pub(crate) mod command;
 mod exits;
-mod settings;
+pub(super) mod settings;
 
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{CheckId, nearest};

@@ -6,17 +6,17 @@ use crate::host::render::{self, RenderError};
 
 /// One key of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Setting {
+pub(crate) struct Setting {
     /// The full name of the key, such as `storage.quota`.
-    pub(super) name: String,
-    pub(super) comment: String,
-    value: String,
+    pub(crate) name: String,
+    pub(crate) comment: String,
+    pub(crate) value: String,
     /// Whether the value is only an example, because the key is not set by default.
-    is_example: bool,
+    pub(crate) is_example: bool,
 }
 
 /// Every key of the configuration.
-pub(super) fn all() -> Result<Vec<Setting>, RenderError> {
+pub(crate) fn all() -> Result<Vec<Setting>, RenderError> {
     Ok(settings(&render::init_config(Profile::Prod)?))
 }
 

@@ -90,13 +90,16 @@ pub(crate) struct SecretFile {
 
 #[derive(Deserialize, JsonSchema)]
 struct RawFile {
+    /// What provision deploy needs on the operator's machine.
     #[serde(default)]
     deploy: RawDeploy,
     #[serde(default)]
     #[schemars(skip)]
     seed: Table,
+    /// The hosts. A key of provision.toml in such a table applies only to that host.
     #[serde(default)]
     hosts: Vec<RawHost>,
+    /// The applications. Each gets a user and a certificate.
     #[serde(default)]
     clients: Vec<Spanned<ClientEntry>>,
 }
@@ -104,21 +107,30 @@ struct RawFile {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct RawDeploy {
+    /// The Debian packages and tarballs for the hosts, relative to this file. Without any, hosts keep their version.
     #[serde(default)]
     packages: Vec<PathBuf>,
+    /// A file for ssh -F.
     ssh_config: Option<PathBuf>,
+    /// Whether the operator's machine keeps a copy of the CA's key. By default it does.
     keep_ca_copy: Option<bool>,
+    /// Whether listeners on loopback move to all addresses if the file has several hosts.
     #[serde(default)]
     open_when_grown: bool,
+    /// A file with the bucket's credentials, which is copied to each host.
     backup_credentials: Option<PathBuf>,
+    /// A file with the key that decrypts backups, which is copied to each host.
     backup_identity: Option<PathBuf>,
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(expecting = "a table such as { name = \"db-1\", address = \"10.0.0.1\" }")]
 struct RawHost {
+    /// The member's name.
     name: Spanned<MemberName>,
+    /// The IP address or name at which members and clients reach the host.
     address: Spanned<Address>,
+    /// HOST, USER@HOST, ssh://USER@HOST:PORT, or an alias of the ssh configuration. By default the address.
     ssh: Option<Spanned<Destination>>,
     #[serde(default)]
     #[schemars(skip)]
@@ -132,6 +144,31 @@ struct Address(#[schemars(with = "String")] Host);
 #[derive(Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
 pub(super) struct Destination(pub(super) String);
+
+/// The file's schema, from those of `provision.toml` and of the table `seed`.
+#[cfg(test)]
+pub(crate) fn schema(settings: &serde_json::Value, seed: &serde_json::Value) -> serde_json::Value {
+    let mut settings = settings["properties"].as_object().expect("keys").clone();
+    settings.remove("clients");
+    settings.insert("seed".to_owned(), seed.clone());
+    for (section, key) in DERIVED_KEYS.iter().filter_map(|key| key.split_once('.')) {
+        settings[section]["properties"]
+            .as_object_mut()
+            .expect("keys")
+            .remove(key);
+    }
+
+    let mut file = provision_base::schema::of_toml::<RawFile>("The file of a Holdfast cluster");
+    for table in ["", "/properties/hosts/items"] {
+        let table = file.pointer_mut(table).expect("a table");
+        table["properties"]
+            .as_object_mut()
+            .expect("keys")
+            .extend(settings.clone());
+        table["additionalProperties"] = false.into();
+    }
+    file
+}
 
 impl TryFrom<String> for Address {
     type Error = String;

@@ -182,7 +182,10 @@ fn every_template_is_rendered() {
     // A mount unit is named after its directory, so only the unit for the default directory matches the template's
     // name.
     rendered.retain(|path| !path.ends_with(".mount") || path.ends_with("/var-lib-holdfast.mount"));
-    assert_eq!(golden::read_tree(&templates).into_keys().collect::<Vec<_>>(), rendered);
+    // Only the packages install the schemas.
+    let mut files = golden::read_tree(&templates);
+    files.retain(|path, _| !path.starts_with(provision_base::schema::INSTALLED_DIR));
+    assert_eq!(Vec::from_iter(files.into_keys()), rendered);
 }
 
 #[test]

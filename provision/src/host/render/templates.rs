@@ -1,6 +1,7 @@
 //! One struct per template. The values are typed; the template's file extension selects the escaper.
 
 use askama::Template;
+use provision_base::schema;
 
 use super::desired::{DesiredDir, DesiredUnit, RenderError};
 use super::quote::HostNamedText;
@@ -523,7 +524,7 @@ pub(crate) fn commented_out_config(profile: Option<Profile>) -> Result<String, R
             format!("# {line}\n")
         }
     });
-    Ok(outlined.collect())
+    Ok(schema::directive("provision.json") + &outlined.collect::<String>())
 }
 
 /// Formats URLs as a TOML list. The quotes are added here, because escapers handle single strings only. URLs contain no

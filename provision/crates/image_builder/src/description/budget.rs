@@ -14,14 +14,18 @@ use crate::support::error::ImageError;
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct RawBudget {
+    /// The size limit of the qcow2 file, such as "300MiB".
     file: Option<String>,
+    /// The time limits of a boot.
     boot: RawBootBudget,
 }
 
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 struct RawBootBudget {
+    /// With hardware virtualisation.
     kvm: Option<String>,
+    /// With emulation.
     tcg: Option<String>,
 }
 

@@ -60,7 +60,9 @@ pub(crate) enum InputError {
 pub(crate) struct RawFile {
     /// A file or a directory, relative to the image's directory.
     source: PathBuf,
+    /// The absolute path in the image. If it ends with a slash, a file keeps its name.
     destination: String,
+    /// By default "0755" for programs and scripts, and "0644" for other files.
     mode: Option<String>,
 }
 

@@ -93,7 +93,8 @@ pub(crate) struct UnitSettings {
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct RawDescription {
+pub(crate) struct RawDescription {
+    /// The name of the resulting files.
     name: String,
     /// The base system: `debian-13`, `debian-12`, or a directory relative to the image's directory. It replaces that of
     /// a parent.
@@ -102,14 +103,21 @@ struct RawDescription {
     newer_system: Option<PathBuf>,
     /// A parent image, from which this image inherits everything: a directory, `single` or `cluster`.
     like: Option<PathBuf>,
+    /// Limits for the image's size and boot time.
     budget: Option<RawBudget>,
+    /// The number of guests that `provision image test` boots as a cluster.
     members: Option<usize>,
+    /// The URL of a Debian mirror, for the build and for the image.
     mirror: Option<String>,
+    /// The mirror of the security archive. Required unless `mirror` ends with `/debian`.
     security_mirror: Option<String>,
+    /// Further packages: `NAME`, `NAME=VERSION`, or the path of a `.deb` file.
     #[serde(default)]
     packages: Vec<String>,
+    /// Further files.
     #[serde(default)]
     files: Vec<RawFile>,
+    /// A script that runs as root in the guest, after the packages and files are installed.
     script: Option<PathBuf>,
     /// Keys of `provision.toml`, which add to those of the parent.
     #[schemars(with = "Option<serde_json::Value>")]
