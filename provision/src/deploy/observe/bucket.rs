@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use serde::Deserialize;
-
 use crate::backup::BackupMeta;
+use crate::backup::commands::list::BackupList;
 use crate::clock;
 use crate::command::CommandError;
 use crate::config::{KeySource, StoragePrefix};
@@ -28,13 +27,6 @@ pub(crate) struct NewestBackup {
     pub(crate) time: u64,
     pub(crate) ca_fingerprint: Option<String>,
     pub(crate) is_encrypted: bool,
-}
-
-/// A part of the result of `backup list`.
-#[derive(Deserialize)]
-struct ListResult {
-    #[serde(default)]
-    read_errors: Vec<String>,
 }
 
 /// Lists the bucket from `host`. With `origin`, only that incarnation and its successors count, if they have backups.
@@ -62,7 +54,7 @@ pub(crate) fn find_backups(host: &Remote, origin: Option<StoragePrefix>) -> Resu
     backups.retain(|backup| backup.cluster_name.as_deref() == Some(host.entry.spec.token.as_str()));
     // The name of a backup's cluster is in the file that cannot be read.
     if backups.is_empty()
-        && let Some(error) = outcome.result::<ListResult>()?.read_errors.pop()
+        && let Some(error) = outcome.result::<BackupList>()?.read_errors.pop()
     {
         return Ok(Backups::Unknown(error));
     }

@@ -8,7 +8,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::Reply;
-use crate::backup::BackupMeta;
+use crate::backup::commands::list::{BackupLine, BackupList};
+use crate::backup::{BackupMeta, RemoteBackupInfo};
 use crate::checks::FindingEvent;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::exit_code::Exit;
@@ -148,19 +149,20 @@ impl Outcome {
         self.parse_events(|event| event["check"].is_string() && event["phase"].is_null())
     }
 
-    /// The verified backups in the output of `backup list`.
+    /// The verified backups in the output of `backup list --remote`.
     pub(crate) fn verified_backups(&self) -> Result<Vec<BackupMeta>, CommandError> {
-        let verified = self
-            .events
-            .iter()
-            .map(|event| &event["backup"])
-            .filter(|it| it["verified"] == true);
-        verified.map(|backup| self.parse(&backup["meta"])).collect()
+        let lines: Vec<BackupLine<RemoteBackupInfo>> = self.parse_events(|event| event["backup"].is_object())?;
+        let verified = lines
+            .into_iter()
+            .map(|line| line.backup)
+            .filter(|backup| backup.verified);
+        let lacks_meta = || self.other_version("a verified backup has no metadata");
+        verified.map(|backup| backup.meta.ok_or_else(lacks_meta)).collect()
     }
 
     /// Whether this is the output of a `backup list` that has found nothing.
     pub(crate) fn lists_no_backup(&self) -> bool {
-        self.exit == Exit::Done && self.events.iter().all(|event| event["backup"].is_null())
+        self.exit == Exit::Done && self.result::<BackupList>().is_ok_and(|list| list.count == 0)
     }
 
     fn parse_events<T: DeserializeOwned>(&self, is_wanted: fn(&Value) -> bool) -> Result<Vec<T>, CommandError> {
@@ -197,6 +199,8 @@ pub(super) fn failure_text(reply: &Reply) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::checks::Verdict;
     use crate::command::CommandError;
@@ -235,6 +239,31 @@ mod tests {
 
         let update = outcome(r#"{"result":{"rebooting":true,"updated":2},"v":1}"#);
         assert!(update.result::<UpdateResult>().expect("a result").rebooting);
+    }
+
+    /// The lines are those of release 0.2.0. Later releases only add keys.
+    #[test]
+    fn backup_list_of_earlier_releases_is_read() {
+        let meta = crate::backup::example_meta("c1", "a");
+        let line = |meta: Option<&BackupMeta>| {
+            let backup = json!({
+                "cluster": "c1", "directory": "c1-000000000000000a", "name": "a", "time": "2027-01-01T00:00:00Z",
+                "size": 1, "verified": meta.is_some(), "meta": meta,
+            });
+            json!({ "backup": backup, "v": 1 })
+        };
+        let span = json!({ "cluster": "c1-000000000000000a", "from": "a", "until": "b" });
+        let result = json!({ "result": { "archive": ["a", "b"], "count": 2, "remote": "s3://b/", "spans": [span] } });
+        let listed = outcome(&format!("{}\n{}\n{result}", line(None), line(Some(&meta))));
+        assert_eq!(listed.verified_backups().expect("backups"), [meta]);
+        assert!(listed.result::<BackupList>().expect("a result").read_errors.is_empty());
+        assert!(!listed.lists_no_backup());
+
+        assert!(outcome(r#"{"result":{"archive":null,"count":0,"folder":"/b","spans":[]},"v":1}"#).lists_no_backup());
+        assert!(
+            !outcome("").lists_no_backup(),
+            "without a result, the host may have backups"
+        );
     }
 
     #[test]
