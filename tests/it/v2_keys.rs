@@ -1,5 +1,7 @@
 //! Keys of etcd's v2 API are dropped only with consent, and never cost the quorum.
 
+use std::sync::Arc;
+
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::cluster::retry;
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
@@ -7,6 +9,10 @@ use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::{http, offline_tool};
 use prerequisites::require;
+use storage::disk::real::RealDisk;
+use storage::wal;
+
+use crate::reload::wait_until;
 
 const FIXTURE: Fixture = PRODUCTION.plaintext("the v2 API has users of its own");
 const ETCD: Product = Product::Etcd(EtcdVersion::V3_4);
@@ -122,6 +128,29 @@ async fn consent_on_one_member_holds_for_a_start_and_a_join_of_others() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd 3.4"]
+async fn recorded_consent_does_not_cover_later_keys() {
+    require!(EtcdVersion::V3_4);
+    let mut cluster = FIXTURE.cluster(&[ETCD; 3], &["--enable-v2"]).await;
+    let [first, second, _] = &mut cluster.members[..] else {
+        panic!("three members");
+    };
+    first.terminate_async().await;
+    std::fs::write(first.dir().data().join("member/v2-consent"), "\"/old\"\n").expect("written");
+    first.set_product(Product::Holdfast);
+    first.restart().await;
+    retry(async || second.client().put("v3", "written").await).await;
+    v2(second, "PUT", "/shop/config?value=precious");
+    first.wait_for_log_line("skipping keys of the v2 API", 0).await;
+    wait_until(async || !first.dir().data().join("member/v2-consent").exists()).await;
+
+    second.terminate_async().await;
+    second.set_product(Product::Holdfast);
+    second.launch();
+    assert_refuses(second);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd 3.4"]
 async fn directory_that_an_earlier_release_has_served_opens_and_gets_members() {
     require!(EtcdVersion::V3_4);
     let mut cluster = FIXTURE
@@ -139,6 +168,37 @@ async fn directory_that_an_earlier_release_has_served_opens_and_gets_members() {
     member.set_product(Product::Holdfast);
     member.restart().await;
     cluster.join(Product::Holdfast).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd 3.4"]
+async fn directory_that_an_earlier_release_has_only_read_opens() {
+    require!(EtcdVersion::V3_4);
+    let fixture = FIXTURE.single_member("only such a member's log shows who ran last");
+    let mut member = fixture.start_with(ETCD, &["--enable-v2"]).await;
+    v2(&member, "PUT", "/shop/config?value=obsolete");
+    retry(async || member.client().put("v3", "kept").await).await;
+    member.terminate_async().await;
+
+    // The only trace of that release is the entry with which it began its term.
+    let dir = member.dir().data().join("member/wal");
+    let locked = wal::Log::read(Arc::new(RealDisk), &dir, wal::SnapshotPoint::default()).expect("a log");
+    let (mut log, recovered) = locked.open(wal::Options::default()).expect("a writable log");
+    let mut state = recovered.hard_state;
+    (state.term.0, state.commit.0) = (state.term.0 + 1, log.last_index().0 + 1);
+    let first_of_term = wal::Entry {
+        index: state.commit,
+        term: state.term,
+        kind: wal::EntryKind::Normal,
+        data: Vec::new().into(),
+    };
+    log.append(&[first_of_term], Some(&state)).expect("appended");
+    log.sync().expect("synced");
+    drop(log);
+
+    member.set_product(Product::Holdfast);
+    member.restart().await;
+    assert_contains(&member.log(), "an earlier release has dropped these keys");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -161,8 +161,6 @@ fn reopen(
     disk: &Arc<dyn Disk>,
     querier: &dyn ClusterQuerier,
 ) -> Result<OpenedDataDir, StartError> {
-    let diverged = member::Marker::diverged(&paths.data);
-    let has_diverged = diverged.read(&**disk)?.is_some();
     let reopened = member::reopen(disk, paths, settings(config), ETCD_VERSION, log_notice)?;
     let found = reopened.initial();
     v2_keys::check(config, disk, &reopened, querier)?;
@@ -199,12 +197,7 @@ fn reopen(
             let ended = Incarnation::end(&**disk, &directory, forced.kept.0);
             ended.map_err(StorageError::io("write to", &directory))?;
             let initial = write_force_new_cluster(&mut log, found, forced)?;
-            if has_diverged {
-                disk.remove(diverged.path())
-                    .map_err(StorageError::io("remove", diverged.path()))?;
-                disk.sync_dir(&directory)
-                    .map_err(StorageError::io("sync", &directory))?;
-            }
+            member::Marker::diverged(&paths.data).remove(&**disk)?;
             initial
         }
         None => found,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use consensus::Index;
+use consensus::{EntryKind, Index};
 use member::{Marker, RecoveredDataDir, SkippedV2Keys, V2_API_REMOVED_IN, v2_keys_after, v2_refusal};
 use storage::disk::Disk;
 
@@ -27,25 +27,45 @@ pub(super) fn check(
         return Ok(());
     }
 
-    // Releases up to 0.3.0 dropped the keys without a record. Their change times show how far they have run.
+    let names_after = |index| v2_keys_after(index, found.snapshot.index, &found.v2_tree, &log.entries).names();
     let skipped = SkippedV2Keys::read(&**disk, data)?.map_or(Index(0), |skipped| skipped.index);
-    let served = Index(revision_log::last_recorded_index(disk, &data.join("member")));
-    let keys = v2_keys_after(skipped.max(served), found.snapshot.index, &found.v2_tree, &log.entries);
-    let Some(names) = keys.names() else {
+    let Some(names) = names_after(skipped) else {
         return Ok(());
     };
 
-    if !config.drops_v2_data && !has_peer_with_consent(config, found, querier) {
-        return Err(StartError::refused(data, v2_refusal(&names)));
+    match names_after(skipped.max(served_until(config, disk, found))) {
+        None => tracing::warn!(keys = names, "an earlier release has dropped these keys of the v2 API"),
+        Some(_) if config.drops_v2_data || has_peer_with_consent(config, found, querier) => {
+            tracing::warn!(
+                keys = names,
+                "dropping the keys of the v2 API, as --v2-deprecation allows"
+            );
+            Marker::v2_consent(data).write(&**disk, &names)?;
+        }
+        Some(unserved) => return Err(StartError::refused(data, v2_refusal(&unserved))),
     }
-
-    tracing::warn!(
-        keys = names,
-        "dropping the keys of the v2 API, as --v2-deprecation allows"
-    );
-    Marker::v2_consent(data).write(&**disk, &names)?;
     let index = log.entries.last().map_or(found.snapshot.index, |entry| entry.index);
     Ok(SkippedV2Keys { index, names }.write(&**disk, data)?)
+}
+
+/// The last entry that Holdfast is known to have applied here. Releases up to 0.3.0 dropped the keys without a record.
+fn served_until(config: &Config, disk: &Arc<dyn Disk>, found: &RecoveredDataDir) -> Index {
+    let entries = &found.log.recovered().entries;
+    let applied = Index(found.machine.applied().index);
+    let has_later_change = entries
+        .iter()
+        .any(|entry| entry.index > applied && entry.kind != EntryKind::Normal);
+    let is_single = found.machine.members().iter().count() == 1 && !has_later_change;
+
+    // A single member begins a term only at a start. etcd then always publishes itself, which is a second entry.
+    let previous_term = entries
+        .iter()
+        .nth_back(1)
+        .map_or(found.snapshot.term, |entry| entry.term);
+    match entries.last() {
+        Some(last) if is_single && last.term > previous_term => last.index,
+        _ => Index(revision_log::last_recorded_index(disk, &config.data_dir.join("member"))),
+    }
 }
 
 fn has_peer_with_consent(config: &Config, found: &RecoveredDataDir, querier: &dyn ClusterQuerier) -> bool {

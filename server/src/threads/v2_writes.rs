@@ -44,6 +44,9 @@ impl V2Writes {
              their clients to the v3 API"
         );
 
+        // The operator has agreed to drop obsolete keys, but a client still writes them.
+        Marker::v2_consent(&self.data_dir).remove(&*self.disk)?;
+
         // A new leader can overwrite the log, but a crash may keep the earlier entries.
         if let Some(earlier) = SkippedV2Keys::read(&*self.disk, &self.data_dir)? {
             skipped.index = skipped.index.max(earlier.index);

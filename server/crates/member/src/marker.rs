@@ -79,6 +79,21 @@ impl Marker {
             .map_err(StorageError::io("sync", &self.path))
     }
 
+    /// Removes the marker durably, if it exists.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn remove(&self, disk: &dyn Disk) -> Result<(), StorageError> {
+        let remove = || -> io::Result<()> {
+            if disk.exists(&self.path)? {
+                disk.remove(&self.path)?;
+                disk.sync_dir(parent_dir(&self.path))?;
+            }
+            Ok(())
+        };
+        remove().map_err(StorageError::io("remove", &self.path))
+    }
+
     /// The marker's line, if the marker exists.
     ///
     /// # Errors
