@@ -12,6 +12,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::other_stores::{check_other_stores, record_open_question, undecided_in};
@@ -37,7 +38,7 @@ const SKEW_MAX: Duration = Duration::from_secs(60);
 /// A backup, or the end of a chain of the log archive, with writes that the serving cluster lacks.
 ///
 /// It is stored, and sent to the operator's machine. So a new key needs a default.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Ahead {
     /// The incarnation that lacks the writes.
     pub(crate) serving: StoragePrefix,
@@ -57,7 +58,7 @@ pub(crate) struct Ahead {
     pub(crate) is_successor: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 enum Stored {
     Backup { name: String },

@@ -15,7 +15,7 @@ use crate::clock;
 pub(crate) struct LogIndex(pub(crate) u64);
 
 /// Seconds since 1970.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct UnixTime(pub(crate) u64);
 
 pub(crate) type TimeRange = RangeInclusive<UnixTime>;

@@ -211,8 +211,11 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     let exit = match execute(&invocation, &line, &arguments, &output) {
         Ok(exit) => invocation.exit(exit, &output),
         Err(error) => {
-            let facts = serde_json::json!({ "kind": error.kind().json_name() });
-            output.error_with(&error.cause().to_string(), error.hints(), &facts);
+            output.error_with(
+                &error.cause().to_string(),
+                error.hints(),
+                Some(error.kind().json_name()),
+            );
             error.exit()
         }
     };

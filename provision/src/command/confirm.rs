@@ -3,6 +3,8 @@
 
 use std::io::{BufRead, IsTerminal, Write};
 
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::json;
 
 use crate::command::error::CommandError;
@@ -13,6 +15,13 @@ use crate::output::{Output, StepStatus};
 /// The phase of a step, and its text.
 pub(crate) type PlannedStep = (&'static str, String);
 
+/// The result of `--plan`.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ShownSteps {
+    /// Whether there is nothing to do.
+    in_sync: bool,
+}
+
 /// Prints the steps that follow.
 pub(crate) fn show_steps(steps: &[PlannedStep], output: &Output) {
     for (phase, step) in steps {
@@ -22,7 +31,9 @@ pub(crate) fn show_steps(steps: &[PlannedStep], output: &Output) {
 
 /// Ends a command that only printed its steps.
 pub(crate) fn finish_plan_only(exit: Exit, output: &Output) -> Exit {
-    output.result(json!({ "in_sync": exit == Exit::Done }));
+    output.result(ShownSteps {
+        in_sync: exit == Exit::Done,
+    });
     exit
 }
 

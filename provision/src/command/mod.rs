@@ -9,3 +9,7 @@ pub(crate) mod rerun;
 pub(crate) use error::{CommandError, ErrorKind, Failure};
 pub(crate) use provision_base::hint::{Hint, ShellCommand};
 pub(crate) use provision_base::shell_command;
+
+provision_base::command_results! {
+    confirm::ShownSteps => ["adopt", "join", "remove", "replace", "teardown", "upgrade"],
+}

@@ -13,6 +13,7 @@ use super::history::{self, History};
 use super::remote::{Remote, Script};
 use super::{ClusterFile, HostEntry};
 use crate::command::{CommandError, shell_command};
+use crate::deploy::earlier_releases;
 use crate::host::state::State;
 use crate::output::StepStatus;
 use crate::paths;
@@ -75,10 +76,9 @@ fn read(remote: &Remote) -> Result<Option<Applied>, CommandError> {
         return Ok(None);
     }
 
-    // Release 0.2.0 has no separate file with the applied settings.
     let mut text = remote.run(&Script::ReadFile(paths::APPLIED_CONFIG))?;
     if text.is_empty() {
-        text = remote.run(&Script::ReadFile(paths::CONFIG_FILE))?;
+        text = earlier_releases::applied_settings(remote)?;
     }
     let settings = Settings::from_table(text.parse().unwrap_or_default());
 

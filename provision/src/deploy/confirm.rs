@@ -14,7 +14,7 @@ use super::plan::applications::PHASE as CLIENTS;
 use crate::command::guard::{self, Consent, Loss};
 use crate::command::{CommandError, Hint};
 use crate::config::{protection, shared_ca_note, size_warning};
-use crate::deploy::remote::PlanWarning;
+use crate::deploy::results::DeploymentPlan;
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 
@@ -102,12 +102,13 @@ pub(crate) fn show_settings(context: &Context<'_>, hosts: &[Host]) {
         .filter_map(|host| Some((host.name(), protection::opening(host.present.as_ref(), host.spec())?)));
     context.show_once(StepStatus::Warning, "setting", openings);
 
-    for phase in PlanWarning::PHASES {
+    let warnings = hosts.iter().flat_map(|host| &host.plan_warnings);
+    for topic in BTreeSet::from_iter(warnings.map(|warning| warning.topic)) {
         let lines = hosts.iter().flat_map(|host| {
-            let warnings = host.plan_warnings.iter().filter(|warning| warning.phase == phase);
-            warnings.map(|warning| (host.name(), warning.text.clone()))
+            let warnings = host.plan_warnings.iter().filter(|warning| warning.topic == topic);
+            warnings.map(|warning| (host.name(), warning.detail.clone()))
         });
-        context.show_once(StepStatus::Warning, phase, lines);
+        context.show_once(StepStatus::Warning, topic.phase(), lines);
     }
 }
 
@@ -150,7 +151,11 @@ pub(crate) fn show_plan(
     }
     show_notes(context, hosts, plan);
     require_flags(&plan.losses, consents)?;
-    output.result(json!({ "in_sync": count == 0, "steps": count, "partial": plan.is_partial }));
+    output.result(DeploymentPlan {
+        in_sync: count == 0,
+        steps: count,
+        partial: plan.is_partial,
+    });
     if count == 0 {
         output.line("In sync: nothing to do.");
         return Ok(Exit::Done);

@@ -1,11 +1,12 @@
 //! Observes, plans, confirms and executes, until the hosts match the file.
 
 use super::context::Context;
+use super::earlier_releases::{self, Release};
 use super::history::History;
 use super::observe::{Host, RecoveryRecord, find_backups, observe};
 use super::plan::applications::{self, AccessPlan, PHASE as CLIENTS};
 use super::plan::{self, Action, CaIdentity, Intent, Plan};
-use super::remote::Request;
+use super::remote::{RecoveryStep, Request};
 use super::{confirm, execute, monitoring};
 use crate::command::guard::Consent;
 use crate::command::rerun::same_command;
@@ -100,35 +101,36 @@ pub(crate) fn converge(context: &Context<'_>, run: &mut Run) -> Result<Exit, Com
 
 /// Returns the hosts once no step is left for their members.
 pub(crate) fn converge_members(context: &Context<'_>, run: &mut Run) -> Result<Vec<Host>, CommandError> {
-    let mut previous_steps = None;
-    for _ in 0..ROUNDS_MAX {
+    // The steps of a round refer to its hosts, and the next round compares its own with them.
+    let mut rounds: [Vec<Host>; ROUNDS_MAX] = Default::default();
+    let mut previous_steps = Vec::new();
+    for hosts in &mut rounds {
         // 1. Observe.
-        let hosts = run.observe(context)?;
+        *hosts = run.observe(context)?;
 
         // 2. Plan.
-        let plan = plan_round(context, run, &hosts)?;
+        let plan = plan_round(context, run, hosts)?;
 
         // 3. Confirm.
-        confirm::show_settings(context, &hosts);
+        confirm::show_settings(context, hosts);
         confirm::require_consent(context, &plan.losses, &mut run.intent.consents)?;
 
         // 4. Execute.
         context.secrets.create()?;
         if plan.steps.is_empty() {
-            return Ok(hosts);
+            return Ok(hosts.clone());
         }
-        let steps = Some(format!("{:?}", plan.steps));
-        if steps == previous_steps {
+        if plan.steps == previous_steps {
             break;
         }
-        execute_round(context, run, &hosts, &plan)?;
+        execute_round(context, run, hosts, &plan)?;
         if run.is_new {
             keep_recreated_stores(run, &plan);
         }
         for step in plan.steps.iter().filter(|step| step.action == Action::Replace) {
             run.intent.replace.retain(|name| name != step.hosts[0].name());
         }
-        previous_steps = steps;
+        previous_steps = plan.steps;
     }
     let text = "the hosts still differ from the file after all steps were done";
     Err(CommandError::of_hosts(Exit::PartlyDone, text).hint(Hint::text(
@@ -201,8 +203,10 @@ fn keep_recreated_stores(run: &Run, plan: &Plan<'_>) {
     }
     let bootstraps = plan.steps.iter().filter(|step| step.action == Action::Bootstrap);
     for host in bootstraps.flat_map(|step| &step.hosts) {
-        // An earlier release lacks the step. After any other failure, the diagnosis names the remedy.
-        let _ = host.remote.send(Request::KeepNewStore);
+        if Release::of(host).has(RecoveryStep::KeepNewStore) {
+            // After a failure, the diagnosis names the remedy.
+            let _ = host.remote.send(Request::KeepNewStore);
+        }
     }
 }
 
@@ -280,9 +284,8 @@ pub(crate) fn finish(context: &Context<'_>, run: &mut Run, hosts: &[Host]) -> Re
     Ok(exit)
 }
 
-/// Whether the members run, but no deployment has finished, as after an interrupted first run. Version 0.1.0 recorded no
-/// deployments, so the clusters that it has deployed are recognised by their backups.
+/// Whether the members run, but no deployment has finished, as after an interrupted first run.
 fn awaits_first_deployment(context: &Context<'_>, hosts: &[Host]) -> bool {
     let history = History::newest(hosts.iter().map(|host| &host.history), &context.file);
-    history.last_finished().is_none() && !hosts.iter().any(Host::has_backups)
+    history.last_finished().is_none() && !earlier_releases::has_unrecorded_deployment(hosts)
 }

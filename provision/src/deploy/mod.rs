@@ -6,12 +6,15 @@
 //! 2. [`plan`] derives the steps from these records, without I/O.
 //! 3. [`confirm`] shows the plan, and requires consent for each step that takes something away.
 //! 4. [`execute`] sends the steps to the hosts, as requests to their own `provision` ([`remote`]).
+//!
+//! A host may run another release than this machine. [`earlier_releases`] has what differs then.
 
 pub(crate) mod applied_settings;
 pub(crate) mod commands;
 pub(crate) mod confirm;
 pub(crate) mod context;
 pub(crate) mod converge;
+pub(crate) mod earlier_releases;
 pub(crate) mod execute;
 mod file;
 pub(crate) mod history;
@@ -21,6 +24,7 @@ mod monitoring;
 pub(crate) mod observe;
 pub(crate) mod plan;
 pub(crate) mod remote;
+pub(crate) mod results;
 mod secrets;
 pub(crate) mod situation;
 mod starter;
@@ -30,3 +34,13 @@ pub(crate) use file::listeners::{KEYS_OF_CLUSTER_FILE, is_default_of_cluster_fil
 pub(crate) use file::schema as cluster_file_schema;
 pub(crate) use file::{ClusterFile, HostEntry};
 pub(crate) use remote::{LONG_LIMIT, SHORT_LIMIT};
+
+provision_base::command_results! {
+    results::DeploymentPlan => ["deploy"],
+    results::DeployedCluster => ["deploy", "recover", "recover-quorum"],
+    results::Teardown => ["teardown"],
+    results::StarterFile => ["init-config"],
+    results::ClusterBackup => ["backup create"],
+    results::UpdatedHosts => ["update-os"],
+    results::ForwardedResults => ["backup list", "check", "defrag", "members", "pki renew", "pki status", "restart"],
+}

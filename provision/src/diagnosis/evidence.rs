@@ -4,6 +4,7 @@
 
 use std::net::IpAddr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::observation::Observed;
@@ -12,7 +13,7 @@ use crate::backup::ahead::Ahead;
 use crate::client::access::AccessState;
 
 /// Scripts read the names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Claim {
     Commits,
@@ -24,7 +25,7 @@ pub(crate) enum Claim {
     Readable,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", tag = "verdict", content = "reason")]
 pub(crate) enum Verdict {
     Proven,
@@ -32,7 +33,7 @@ pub(crate) enum Verdict {
     Unknown(String),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct JudgedClaim {
     pub(crate) claim: Claim,
     #[serde(flatten)]

@@ -1,15 +1,18 @@
 //! The result of a diagnosis, as text and as JSON.
 
+use std::borrow::Cow;
+
 use provision_base::text::list_words;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Serialize, Serializer};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::evidence::JudgedClaim;
 use crate::command::{CommandError, ErrorKind, Hint, ShellCommand};
 use crate::exit_code::Exit;
 
 /// A cause precedes its consequences, and otherwise the more urgent state comes first. Scripts read the names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum State {
     TwoClusters,
@@ -269,7 +272,7 @@ impl Finding {
     }
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 struct FindingJson<'a> {
     state: State,
     summary: String,
@@ -299,6 +302,38 @@ impl Serialize for Finding {
         };
         json.serialize(serializer)
     }
+}
+
+impl JsonSchema for Finding {
+    fn schema_name() -> Cow<'static, str> {
+        "Finding".into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        FindingJson::json_schema(generator)
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Diagnosis")]
+pub(crate) struct DiagnosisJson {
+    state: OverallState,
+    sentence: String,
+    /// The remedy of the first finding.
+    command: Option<ShellCommand>,
+    /// The most causal first.
+    findings: Vec<Finding>,
+    /// Empty unless the evidence was gathered.
+    claims: Vec<JudgedClaim>,
+}
+
+/// The state of the first finding, or `healthy`.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+enum OverallState {
+    Healthy,
+    #[serde(untagged)]
+    Finding(State),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -367,14 +402,14 @@ impl Diagnosis {
         (!further.is_empty()).then(|| further.join("\n"))
     }
 
-    pub(crate) fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> DiagnosisJson {
         let first = self.findings.first();
-        json!({
-            "state": first.map_or(json!("healthy"), |first| json!(first.state)),
-            "sentence": self.sentence(),
-            "command": first.map(|first| &first.remedy.command),
-            "findings": self.findings,
-            "claims": self.claims,
-        })
+        DiagnosisJson {
+            state: first.map_or(OverallState::Healthy, |first| OverallState::Finding(first.state)),
+            sentence: self.sentence(),
+            command: first.map(|first| first.remedy.command.clone()),
+            findings: self.findings.clone(),
+            claims: self.claims.clone(),
+        }
     }
 }

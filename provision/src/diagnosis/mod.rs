@@ -14,7 +14,7 @@ mod situation;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use finding::{Diagnosis, Finding, Remedy, State};
+pub(crate) use finding::{Diagnosis, DiagnosisJson, Finding, Remedy, State};
 pub(crate) use gather::{Observer, Scope};
 pub(crate) use observation::{BackupAge, Condition, MemberState, Observation, Peer};
 pub(crate) use situation::{Deployed, Member, Situation};

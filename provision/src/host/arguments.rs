@@ -85,6 +85,22 @@ pub(crate) fn is_run_by_unit() -> bool {
     std::env::var_os(APPLIED_VARIABLE).is_some()
 }
 
+/// Names the configuration that `provision deploy` has staged and checked for this command. Hosts up to release 0.4.0 ignore
+/// a variable, but would refuse a flag. With the path as its value, it does not extend to the host's own configuration.
+pub(crate) const STAGED_VARIABLE: &str = "PROVISION_STAGED_CONFIG";
+
+pub(crate) fn is_staged_by_deploy(config: &str) -> bool {
+    match std::env::var_os(STAGED_VARIABLE) {
+        Some(staged) => staged == config,
+        None => is_staged_by_deploy_up_to_0_4_0(config),
+    }
+}
+
+/// These releases set no variable, so only the path tells.
+fn is_staged_by_deploy_up_to_0_4_0(config: &str) -> bool {
+    config.starts_with(paths::STAGED_CONFIG_PREFIX)
+}
+
 /// Paths that tests replace.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TestPaths {

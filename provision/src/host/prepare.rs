@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::command::locks::Lock;
 use crate::command::{CommandError, ErrorKind, Failure, Hint, shell_command};
 use crate::config::{self, ClusterRecord, ConfigSource, Layer, Origin, Spec, StartMode};
-use crate::host::arguments::{ConfigVersion, GlobalArguments};
+use crate::host::arguments::{ConfigVersion, GlobalArguments, is_staged_by_deploy};
 use crate::host::facts::{Facts, recorded_state};
 use crate::host::render::{self, DesiredState, RenderError};
 use crate::host::{self, Entry, Host, RealHost, read_only_usr};
@@ -30,7 +30,7 @@ pub(crate) struct Configuration {
 impl Configuration {
     /// Whether `provision deploy` has sent it for this command.
     pub(crate) fn is_from_deploy(&self) -> bool {
-        matches!(&self.source, ConfigSource::File(path) if path.starts_with(paths::STAGED_CONFIG_PREFIX))
+        matches!(&self.source, ConfigSource::File(path) if is_staged_by_deploy(path))
     }
 
     /// The state that `host` should have. This also updates `spec.start` from the host's recorded membership.

@@ -21,6 +21,7 @@ use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
 use crate::host::{Host, UnitAction, attach_data_disk, data_origin, disk_steps, set_aside};
+use crate::membership::results::{CancelledJoin, JoinedMember};
 use crate::membership::{DataDirContent, JoinEnvironment, JoinMode, JoinState, JoinStep, join_cluster, plan_steps};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
@@ -122,12 +123,12 @@ fn run_steps(environment: &mut HostJoinEnvironment<'_>, mode: JoinMode) -> Resul
         output,
     );
     let id = state.serving.unwrap_or_default();
-    output.result(json!({
-        "changed": taken,
-        "cluster_id": state.cluster_id.to_string(),
-        "member_id": id.to_string(),
-        "members": state.members.len(),
-    }));
+    output.result(JoinedMember {
+        changed: taken,
+        cluster_id: state.cluster_id,
+        member_id: id,
+        members: state.members.len(),
+    });
     let summary = match taken {
         0 => "Nothing changed: this host is a voting member",
         _ => "This host is a voting member",
@@ -444,7 +445,7 @@ impl<'a> HostJoinEnvironment<'a> {
             record_cluster(&mut self.prepared.host, None)?;
             self.prepared.refresh()?;
         }
-        self.output.result(json!({ "removed": own.is_some() }));
+        self.output.result(CancelledJoin { removed: own.is_some() });
         self.output.line(match own {
             Some(_) => "This host was removed from the cluster's members.",
             None => "Nothing to cancel: this host is not among the cluster's members.",

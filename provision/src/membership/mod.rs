@@ -4,6 +4,7 @@ pub(crate) mod commands;
 pub(crate) mod host;
 mod join;
 pub(crate) mod repair;
+mod results;
 #[cfg(test)]
 mod tests;
 
@@ -11,3 +12,9 @@ pub(crate) use join::{
     DataDirContent, JoinEnvironment, JoinMode, JoinState, JoinStep, check_departure, check_removal, join_cluster,
     plan_steps,
 };
+
+provision_base::command_results! {
+    results::JoinedMember => ["join", "replace", "repair", "recover", "first-boot"],
+    results::CancelledJoin => ["join"],
+    results::Removal => ["remove", "replace", "repair"],
+}

@@ -30,6 +30,7 @@ mod probe;
 mod protocol;
 mod rate_limit;
 mod renewal;
+pub(crate) mod results;
 mod rotation;
 mod seed;
 #[cfg(test)]
@@ -69,6 +70,19 @@ use std::path::PathBuf;
 
 use crate::command::{CommandError, ErrorKind, Failure, Hint, rerun, shell_command};
 use crate::host::HostError;
+
+provision_base::command_results! {
+    results::InitializedCa => ["pki init"],
+    results::IssuedCertificates => ["pki issue", "pki join"],
+    results::RenewedCertificates => ["pki renew"],
+    results::ClientRenewal => ["pki renew-client"],
+    results::CertificateCounts => ["pki status"],
+    results::SignerRun => ["pki serve"],
+    results::RotationResult => ["pki rotate-ca"],
+    results::CreatedToken => ["token create"],
+    results::TokenCount => ["token list"],
+    results::RevokedToken => ["token revoke"],
+}
 
 /// Why certificates cannot be created, read or used.
 #[derive(Debug, thiserror::Error)]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use hyper::Method;
 use rustls::ClientConfig;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::hosts::JoinedHosts;
@@ -27,7 +28,7 @@ const PROBE_VALIDITY: TimeSpan = TimeSpan::from_hours(24 * 365);
 const ROTATION_FILES: [&str; 5] = ["next.key", "next.crt", "old.key", "old.crt", "rotation.json"];
 
 /// The stage of a rotation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum RotationPhase {
     /// Both CAs are distributed. This phase lasts until every member trusts both CAs.

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use provision_base::text::list_words;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::decision::{Decision, Way};
@@ -19,13 +20,13 @@ use crate::config::StoragePrefix;
 use crate::diagnosis::Situation;
 
 /// The result of a request to the peer port of a member.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub(super) struct Contact {
     pub(super) name: String,
     pub(super) response: Response,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Response {
     /// No connection was established, for this reason.
@@ -37,7 +38,7 @@ pub(super) enum Response {
 }
 
 /// What the log archive in the bucket says about its cluster. It grows only while there is a quorum.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub(super) struct ArchiveActivity {
     /// The time up to which it reaches.
     pub(super) end: Option<UnixTime>,

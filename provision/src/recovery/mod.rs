@@ -23,5 +23,18 @@ mod missing_disks;
 mod model_tests;
 mod pipeline;
 mod plan;
-pub(crate) mod protocol;
 mod request;
+mod results;
+
+provision_base::command_results! {
+    results::RecoveryPlan => ["recover", "recover-quorum", "restore", "deploy"],
+    results::RebuiltMember => ["recover", "recover-quorum", "restore"],
+    results::NoRebuild => ["recover", "recover-quorum", "restore"],
+    results::BestHost => ["recover-quorum"],
+    crate::deploy::remote::SurvivorState => ["recover-quorum"],
+    crate::backup::newest::Survey => ["recovery-step"],
+    crate::backup::newest::Source => ["recovery-step"],
+    results::ProbedMembers => ["recovery-step"],
+    liveness::ArchiveActivity => ["recovery-step"],
+    results::NoArchive => ["recovery-step"],
+}

@@ -1,6 +1,6 @@
 //! The one order of every restore and recovery: survey, choose, plan, confirm, execute.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::decision::{self, Decision, Stored, Way};
 use super::fit::Fit;
@@ -9,6 +9,7 @@ use super::liveness::{ArchiveActivity, Contact, Liveness, Watch};
 use super::missing_disks;
 use super::plan::{Plan, Step};
 use super::request::{Goal, Request};
+use super::results::{BestHost, PlanDetails, RecoveryPlan};
 use crate::backup::ahead::Ahead;
 use crate::backup::newest::{Comparison, Found, Reading, Source, free_space_hint, is_lack_of_space};
 use crate::command::CommandError;
@@ -55,8 +56,8 @@ pub(super) trait Target {
     fn accept(&mut self, _consents: &[Consent]) {}
 
     /// The keys of the result of `--plan` that only this command has.
-    fn plan_result(&self, _plan: &Plan) -> Value {
-        json!({})
+    fn plan_result(&self, _plan: &Plan) -> PlanDetails {
+        PlanDetails::None {}
     }
 
     /// Ends a `--plan` without steps. A target that covers only a part of the cluster reports the state of the rest.
@@ -172,7 +173,9 @@ pub(super) fn look(target: &mut dyn Target, request: &Request, output: &Output) 
     let comparison = target.read(reading)?;
     let decision = choose(target, &situation, &comparison, request, output)?;
     decision.show(output);
-    output.result(json!({ "best": decision.newest.host }));
+    output.result(BestHost {
+        best: decision.newest.host,
+    });
     Ok(Exit::Done)
 }
 
@@ -256,16 +259,19 @@ fn end_before_setup(
 ) -> Result<Exit, CommandError> {
     output.line("The data is read after these steps, which start no server.");
     setup.show(situation, request.goal, output);
-    end_with_plan(setup, json!({ "partial": true }), request, output)
+    end_with_plan(setup, PlanDetails::Scope { partial: true }, request, output)
 }
 
 /// Fails, after the steps are shown, if the run itself would need further flags.
-fn end_with_plan(plan: &Plan, mut result: Value, request: &Request, output: &Output) -> Result<Exit, CommandError> {
+fn end_with_plan(plan: &Plan, details: PlanDetails, request: &Request, output: &Output) -> Result<Exit, CommandError> {
     guard::require_flags(&plan.losses, &request.consents)?;
 
     let count = plan.lines().count();
-    (result["in_sync"], result["steps"]) = (json!(count == 0), json!(count));
-    output.result(result);
+    output.result(RecoveryPlan {
+        in_sync: count == 0,
+        steps: count,
+        details,
+    });
     if count > 0 {
         return Ok(Exit::ChangesPending);
     }

@@ -17,7 +17,18 @@ pub(crate) mod founding;
 pub(crate) mod observe;
 pub(crate) mod plan;
 mod request;
+pub(crate) mod results;
 pub(crate) mod summary;
+pub(crate) mod warning;
 
 pub(crate) use converge::{Converged, Outcome, apply_files, converge, plan_all, plan_files};
 pub(crate) use request::{Activation, Checks, Request};
+
+provision_base::command_results! {
+    results::HostPlan => ["plan", "apply", "reload", "bootstrap", "adopt", "first-boot", "recover", "restore"],
+    results::AppliedPlan => ["apply"],
+    results::Reloaded => ["reload"],
+    results::ServingMember => ["bootstrap", "first-boot"],
+    results::RenderedFiles => ["render"],
+    results::ShownOrigins => ["render"],
+}

@@ -1,7 +1,6 @@
 //! The result with which `bootstrap` and the first boot end.
 
 use provision_base::text::pluralize;
-use serde_json::json;
 
 use super::converge::Outcome;
 use super::plan::Plan;
@@ -9,6 +8,7 @@ use crate::applications::single_host;
 use crate::client::{self, MemberAddress};
 use crate::host::space::DiskUsage;
 use crate::output::Output;
+use crate::setup::results::ServingMember;
 use crate::{config, paths};
 
 /// Prints nothing unless the member serves.
@@ -49,14 +49,14 @@ pub(crate) fn client_usage_hint(spec: &config::Spec) -> String {
 
 fn show_member(spec: &config::Spec, plan: &Plan, status: &client::MemberStatus, output: &Output) {
     let url = MemberAddress::local(spec);
-    output.result(json!({
-        "changed": plan.step_count(),
-        "in_sync": true,
-        "url": url.to_string(),
-        "member_id": status.member_id.to_string(),
-        "cluster_id": status.cluster_id.to_string(),
-        "revision": status.revision,
-    }));
+    output.result(ServingMember {
+        changed: plan.step_count(),
+        in_sync: true,
+        url: url.to_string(),
+        member_id: status.member_id,
+        cluster_id: status.cluster_id,
+        revision: status.revision,
+    });
     if plan.is_empty() {
         output.line("Nothing changed: the host matches the configuration, and the server is healthy.");
     } else {

@@ -59,6 +59,36 @@ previous_release_is_upgraded_under_load() {
     operate 0 '"changed":0' "provision deploy cluster.toml --json"
 }
 
+# expect_plans_are_understood QUOTA: the operator's provision learns from the hosts what a change does, and makes one.
+expect_plans_are_understood() {
+    edit "s/^name = \"db-2\"/&\nresources.nofile = 70000/"
+    operate 4 "restart the member" "provision deploy cluster.toml --plan"
+    edit '/^resources.nofile = /d'
+
+    on db-3 sh -c 'echo "# mine" >>/etc/holdfast/cluster.env'
+    operate 8 "db-3: /etc/holdfast/cluster.env was edited by hand" "provision deploy cluster.toml"
+    on db-3 sed -i '/^# mine$/d' /etc/holdfast/cluster.env
+
+    on db-1 systemctl disable --quiet --now holdfast-defrag.timer
+    edit "s/^\(# \)\?quota = .*/quota = \"$1\"/"
+    operate 0 "apply the configuration, reload the member" "provision deploy cluster.toml"
+    said "holdfast-defrag.timer was disabled with systemctl"
+    expect 0 "$1" db-2 cat /etc/holdfast/applied.toml
+    on db-1 systemctl enable --quiet --now holdfast-defrag.timer
+}
+
+# A colleague or a CI job may still have the previous release.
+previous_provision_changes_upgraded_hosts() {
+    dpkg-deb --extract "$PREVIOUS_PACKAGE" "$WORK/operator"
+    expect_plans_are_understood 1536MiB
+    dpkg-deb --extract "$WORK"/current/*.deb "$WORK/operator"
+    expect_plans_are_understood 1280MiB
+}
+
+hosts_of_the_previous_release_are_changed() {
+    expect_plans_are_understood 1GiB
+}
+
 encryption_applies_after_the_upgrade() {
     local key
     wait_for "any second from" "$(leader_name)" provision status

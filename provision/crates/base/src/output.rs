@@ -91,6 +91,20 @@ pub struct StepEvent<F = ()> {
     pub facts: F,
 }
 
+/// The JSON event of a failure.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ErrorEvent {
+    /// The cause with its hints, because scripts and releases before 0.3.0 read only this key.
+    pub error: String,
+    /// Absent before 0.3.0, like the hints.
+    pub cause: Option<String>,
+    #[serde(default)]
+    pub hints: Vec<Hint>,
+    /// Only the error that ends a command has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kind: Option<String>,
+}
+
 /// Where and how a command prints.
 #[derive(Clone, Debug)]
 pub struct Output {
@@ -333,11 +347,11 @@ impl Output {
 
     /// Prints to stderr why a command fails. With `--json`, also prints an event.
     pub fn error(&self, text: &str) {
-        self.error_with(text, &[], &Value::Null);
+        self.error_with(text, &[], None);
     }
 
-    /// Like [`Output::error`], with a line for each hint, and with the fields of `facts` in the event.
-    pub fn error_with(&self, text: &str, hints: &[Hint], facts: &Value) {
+    /// Like [`Output::error`], with a line for each hint, and with the `kind` in the event.
+    pub fn error_with(&self, text: &str, hints: &[Hint], kind: Option<&str>) {
         let prefix = if self.stderr_is_journal { "<3>" } else { "" };
         let label = self.paint("31", "error:");
         // `provision status` quotes the last line of a failed unit, so the journal gets no separate lines for hints.
@@ -359,10 +373,12 @@ impl Output {
             print_stderr(&format!("{prefix}{} {hint}", self.paint("36", "hint:")));
         }
 
-        // Scripts and earlier releases read only `error`, so it includes the hints.
-        let mut event = json!({ "error": whole, "cause": text, "hints": hints });
-        merge(&mut event, facts);
-        self.event(event);
+        self.event(json!(ErrorEvent {
+            error: whole,
+            cause: Some(text.to_owned()),
+            hints: hints.to_vec(),
+            kind: kind.map(str::to_owned)
+        }));
     }
 
     /// Prints text that is the result itself, such as a rendered file, without decoration.

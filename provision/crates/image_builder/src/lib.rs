@@ -101,7 +101,7 @@ pub fn run(build_version: &'static str) -> ExitCode {
             output.final_exit(match result {
                 Ok(()) => Exit::Done,
                 Err(error) => {
-                    output.error_with(&error.to_string(), &error.hints(), &serde_json::Value::Null);
+                    output.error_with(&error.to_string(), &error.hints(), None);
                     error.exit()
                 }
             })

@@ -5,6 +5,7 @@
 use std::cmp::Ordering;
 
 use provision_base::text::pluralize;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::terms::TermWrites;
@@ -25,7 +26,7 @@ pub(crate) enum Reading {
 }
 
 /// All that one host can read.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Survey {
     pub(crate) sources: Vec<Source>,
     pub(crate) unread: Vec<Unread>,
@@ -44,7 +45,7 @@ pub(crate) struct Survey {
 }
 
 /// Data with which a cluster can continue.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Source {
     pub(crate) kind: SourceKind,
     pub(crate) description: String,
@@ -64,7 +65,7 @@ pub(crate) struct Source {
 }
 
 /// Of two sources with the same data, the first kind is preferred.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum SourceKind {
     Member,
@@ -78,7 +79,7 @@ pub(crate) enum SourceKind {
 }
 
 /// Where data ends.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Position {
     /// The Raft term and the index of the last entry. Each is 0 if it is unknown.
     pub(crate) term: u64,
@@ -90,11 +91,12 @@ pub(crate) struct Position {
 }
 
 /// The point at which a restore or recovery has left the log of an incarnation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Ancestor {
     pub(crate) origin: StoragePrefix,
     /// The last revision that both certainly have in common.
     pub(crate) revision: u64,
+    #[schemars(with = "String")]
     pub(crate) successor: ClusterId,
     /// The revision at which the successor began. Release 0.3.0 has not recorded it.
     #[serde(default)]
@@ -102,7 +104,7 @@ pub(crate) struct Ancestor {
 }
 
 /// A source that cannot be used.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Unread {
     pub(crate) kind: UnreadKind,
     pub(crate) description: String,
@@ -110,7 +112,7 @@ pub(crate) struct Unread {
     pub(crate) extent: Extent,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum UnreadKind {
     /// A member whose data is damaged.
@@ -124,7 +126,7 @@ pub(crate) enum UnreadKind {
 }
 
 /// How far an unread source reaches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Extent {
     Unknown,

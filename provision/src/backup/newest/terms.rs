@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::Path;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use timespec::timeline::ClockId;
 
@@ -18,7 +19,7 @@ const MARKER: u64 = u64::MAX;
 const TERMS_MAX: usize = 1000;
 
 /// The consecutive entries that one leader has accepted without a step of its clock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct TermWrites {
     clock: u64,
     /// The Unix time of the first entry.
@@ -28,7 +29,7 @@ pub(crate) struct TermWrites {
 }
 
 /// The revision that a store had at a Unix time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Moment {
     pub(crate) revision: u64,
     pub(crate) time: u64,

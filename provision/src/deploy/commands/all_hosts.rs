@@ -4,6 +4,7 @@
 //! run.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use crate::deploy::context::{Context, LOCK_TIMEOUT, Options};
 use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::inspect;
 use crate::deploy::remote::{Reply, SHORT_LIMIT};
+use crate::deploy::results::{ForwardedResults, HostResult};
 use crate::exit_code::Exit;
 use crate::host::arguments::ClusterCall;
 use crate::output::Output;
@@ -93,12 +95,12 @@ pub(crate) fn run(call: &ClusterCall<'_>, limit: Duration, output: &Output) -> R
 }
 
 /// Prints the JSON events of the hosts, and returns their results by name.
-pub(crate) fn relay_events(replies: Vec<HostReply>, output: &Output) -> Value {
+pub(crate) fn relay_events(replies: Vec<HostReply>, output: &Output) -> BTreeMap<String, HostResult> {
     let mut results = Results::default();
     for (name, reply) in replies {
         results.add(name, reply, output);
     }
-    Value::Object(results.by_host)
+    results.by_host
 }
 
 /// Runs the command on one host at a time, and prints its output as it arrives.
@@ -178,7 +180,7 @@ pub(crate) fn show_heading(name: &str, output: &Output) {
 
 #[derive(Default)]
 struct Results {
-    by_host: serde_json::Map<String, Value>,
+    by_host: BTreeMap<String, HostResult>,
     exits: Vec<(String, Exit)>,
 }
 
@@ -201,14 +203,19 @@ impl Results {
             }
             Err(error) => output.error(&error.to_string()),
         }
-        self.by_host
-            .insert(name.clone(), json!({ "exit": exit.code(), "result": result }));
+        self.by_host.insert(
+            name.clone(),
+            HostResult {
+                exit: exit.code(),
+                result,
+            },
+        );
         self.exits.push((name, exit));
         exit
     }
 
     fn finish(self, output: &Output) -> Exit {
-        output.result(json!({ "hosts": self.by_host }));
+        output.result(ForwardedResults { hosts: self.by_host });
         worst(self.exits.into_iter().map(|(_, exit)| exit))
     }
 }

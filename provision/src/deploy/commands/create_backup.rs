@@ -4,14 +4,13 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use serde_json::json;
-
 use crate::backup::commands::create::{CreateArguments, SavedBackup};
 use crate::backup::hash_file;
 use crate::command::{CommandError, Hint};
 use crate::deploy::context::{Context, Options};
 use crate::deploy::file::ClusterFile;
 use crate::deploy::remote::{Remote, Request};
+use crate::deploy::results::ClusterBackup;
 use crate::exit_code::Exit;
 use crate::host::{file_error, remove_if_present, sync_parent};
 use crate::output::{Output, StepStatus};
@@ -59,7 +58,11 @@ pub(crate) fn run(path: &Path, arguments: &CreateArguments, output: &Output) -> 
                 &format!("fetched {}, and compared its hash", out.display()),
             );
         }
-        output.result(json!({ "host": name, "backup": saved.backup, "file": arguments.out }));
+        output.result(ClusterBackup {
+            host: name.to_owned(),
+            backup: saved.backup,
+            file: arguments.out.clone(),
+        });
         return Ok(Exit::Done);
     }
     Err(CommandError::of_hosts(Exit::Failed, problems.join("\n")).with_hints(hints))

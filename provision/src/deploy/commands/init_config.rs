@@ -2,6 +2,7 @@
 
 use crate::command::CommandError;
 use crate::deploy::commands::starter::{self, StarterArguments};
+use crate::deploy::results::StarterFile;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::render;
@@ -17,7 +18,7 @@ pub(crate) fn run(
         None => render::commented_out_config(global.profile)?,
     };
     if output.is_json() {
-        output.result(serde_json::json!({ "configuration": text }));
+        output.result(StarterFile { configuration: text });
     } else {
         output.raw(&text);
     }

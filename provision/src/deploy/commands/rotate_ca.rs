@@ -6,8 +6,6 @@
 use std::path::Path;
 use std::time::Duration;
 
-use serde_json::json;
-
 use crate::clock::{self, Deadline};
 use crate::command::guard::{self, Consent, Loss};
 use crate::command::rerun::same_command;
@@ -23,6 +21,7 @@ use crate::deploy::remote::{Readers, Request, Script};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
 use crate::pki::commands::rotate::RotateArguments;
+use crate::pki::results::RotationResult;
 use crate::pki::{CertDir, CertificateAuthority, Rotation, RotationPhase};
 
 const PHASE: &str = "pki";
@@ -184,7 +183,11 @@ impl Rotator<'_> {
         for loss in &open {
             self.context.warn(PHASE, &loss.text);
         }
-        output.result(json!({ "rotated": false, "phase": rotation.phase }));
+        output.result(RotationResult {
+            rotated: false,
+            phase: Some(rotation.phase),
+            waiting: None,
+        });
         output.line(&format!(
             "Paused: old and new keys both work. Next: copy the new files in {} to the applications, or issue files with \
              provision pki issue --cluster. Then restart the applications, and run this command again.",
@@ -280,7 +283,7 @@ impl Rotator<'_> {
         let Context { output, file, .. } = self.context;
         self.update_credentials(hosts, signer)?;
         std::thread::sleep(DRAIN_TIME);
-        output.result(json!({ "rotated": true }));
+        output.result(RotationResult::COMPLETE);
         output.line(
             "The CA and all keys are replaced. No earlier certificate works, also none from provision pki issue.",
         );

@@ -3,20 +3,15 @@
 use std::path::Path;
 use std::time::Duration;
 
-use provision_base::image_release::ImageRelease;
-use serde::Deserialize;
-use serde_json::Value;
-
 use super::all_hosts::{HostReply, PHASE, WAITING_FOR_ALL, reading_within};
 use crate::client::parallel_map;
 use crate::command::{CommandError, shell_command};
 use crate::deploy::context::{Context, member_without_report};
 use crate::deploy::history::{self, History};
-use crate::deploy::observe::inspect;
-use crate::deploy::remote::{Remote, Reply};
-use crate::deploy::{ClusterFile, situation};
-use crate::diagnosis::{Member, Observation, Situation};
-use crate::exit_code::Exit;
+use crate::deploy::remote::{Outcome, Remote, Reply};
+use crate::deploy::results::ObservedHost;
+use crate::deploy::{ClusterFile, earlier_releases, situation};
+use crate::diagnosis::{Member, Situation};
 use crate::output::Output;
 
 pub(crate) struct ClusterStatus {
@@ -64,38 +59,9 @@ pub(crate) fn collect(path: &Path, limit: Duration, output: &Output) -> Result<C
 }
 
 fn member(host: &Remote, reply: &Reply) -> Result<Member, CommandError> {
-    let events: Vec<Value> = reply.stdout.lines().flat_map(str::parse).collect();
-    let result = events.last().map_or(&Value::Null, |last| &last["result"]);
-
-    // The status of release 0.2.0 has no report, nor has that of a host without a configuration.
-    let observation = match Observation::deserialize(&result["observation"]) {
-        Ok(observation) if observation.probe.is_some() => return Ok(Member::observed(host.name(), observation)),
-        Ok(observation) => observation,
-        Err(_) => inspect(host, &|_| {})?.observation(),
-    };
-    Ok(complete_from_rows(
-        host.name(),
-        observation,
-        &events,
-        Exit::from_code(reply.code),
-    ))
-}
-
-/// Up to release 0.3.0, most of what a host knows is only in the rows of its status.
-fn complete_from_rows(name: &str, mut observation: Observation, events: &[Value], exit: Exit) -> Member {
-    let fact = |key: &str| events.iter().find_map(|event| Some(event[key].as_str()?.to_owned()));
-    observation.extended.server_version = fact("server_version");
-    observation.image = fact("image_id")
-        .zip(fact("image_version"))
-        .map(|(id, version)| ImageRelease { id, version });
-
-    let warnings = events.iter().filter(|event| event["status"] == "warn");
-    let mut problems: Vec<String> = warnings
-        .filter_map(|event| Some(event["detail"].as_str()?.to_owned()))
-        .collect();
-    problems.extend(fact("error"));
-    Member {
-        host_error: (exit != Exit::Done || !problems.is_empty()).then(|| (exit, problems.join("; "))),
-        ..Member::observed(name, observation)
+    let report = Outcome::new(host.name(), reply).result::<ObservedHost>();
+    match report.map(|report| report.observation) {
+        Ok(observation) if observation.probe.is_some() => Ok(Member::observed(host.name(), observation)),
+        observation => earlier_releases::status::member(host, reply, observation.ok()),
     }
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use provision_base::package_manager::PackageManager;
-use serde_json::json;
 
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, ErrorKind, Hint};
@@ -12,6 +11,7 @@ use crate::deploy::context::{Context, LOCK_TIMEOUT, Options};
 use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::{HostState, inspect};
 use crate::deploy::remote::{Progress, Remote, Request};
+use crate::deploy::results::UpdatedHosts;
 use crate::exit_code::Exit;
 use crate::host::arguments::ClusterCall;
 use crate::maintenance::commands::update_os::UpdateResult;
@@ -82,7 +82,7 @@ pub(crate) fn run(call: &ClusterCall<'_>, is_plan: bool, output: &Output) -> Res
         }
         results.insert(name.to_owned(), result);
     }
-    output.result(json!({ "hosts": results }));
+    output.result(UpdatedHosts { hosts: results });
     Ok(exit)
 }
 

@@ -13,7 +13,7 @@ use crate::exit_code::Exit;
 use crate::host::HostError;
 use crate::output::StepStatus;
 use crate::pki::commands::issue::Signed;
-use crate::pki::commands::token::CreatedToken;
+use crate::pki::results::CreatedToken;
 use crate::pki::{CertDir, CertificateAuthority};
 
 /// How long the signing service may take to listen after its unit has started.

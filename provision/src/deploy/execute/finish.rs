@@ -1,7 +1,6 @@
 //! What a deployment does once all members run as the file describes them.
 
 use provision_base::text::align_columns;
-use serde_json::json;
 
 use super::credentials::{Credentials, Issued};
 use crate::client::parallel_map;
@@ -12,6 +11,7 @@ use crate::deploy::context::Context;
 use crate::deploy::observe::{Host, RecoveryRecord};
 use crate::deploy::plan::applications::{AccessPlan, PHASE as CLIENTS};
 use crate::deploy::remote::{Request, Script};
+use crate::deploy::results::{DeployedCluster, DeployedMember};
 use crate::deploy::situation;
 use crate::diagnosis::{BackupAge, State};
 use crate::exit_code::Exit;
@@ -194,15 +194,15 @@ pub(crate) fn show_result(context: &Context<'_>, hosts: &[Host], issued: Issued)
     }
     let is_full = hosts[0].state.members.iter().any(|it| it.is_out_of_space);
     let client_env = secrets.client_env_path();
-    output.result(json!({
-        "changed": changes,
-        "cluster_id": cluster_id,
-        "members": members,
-        "out_of_space": is_full,
-        "findings": diagnosis.findings,
-        "client_env": client_env,
-        "elapsed_ms": u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
-    }));
+    output.result(DeployedCluster {
+        changed: changes,
+        cluster_id,
+        members,
+        out_of_space: is_full,
+        findings: diagnosis.findings.clone(),
+        client_env: client_env.clone(),
+        elapsed_ms: u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
+    });
     if diagnosis.findings.iter().any(|finding| finding.state.affects_service()) {
         output.line(&diagnosis.headline());
         return Exit::Unhealthy;
@@ -242,21 +242,21 @@ pub(crate) fn show_result(context: &Context<'_>, hosts: &[Host], issued: Issued)
     Exit::Done
 }
 
-/// Prints the table of members, and returns it as JSON.
-fn show_members(hosts: &[Host], output: &Output) -> Vec<serde_json::Value> {
+/// Prints the table of members, and returns its rows.
+fn show_members(hosts: &[Host], output: &Output) -> Vec<DeployedMember> {
     let mut rows = vec![["NAME", "ID", "ENDPOINT", "ROLE", "VERSION", "DATABASE"].map(str::to_owned)];
     let mut members = Vec::new();
     for host in hosts {
         let member = host.state.member.clone().unwrap_or_default();
         let (url, version) = (host.entry().client_url().to_string(), &host.state.running_version);
-        members.push(json!({
-            "name": host.name(),
-            "id": member.id,
-            "endpoint": url,
-            "leader": member.is_leader,
-            "version": version,
-            "database_bytes": member.database_bytes,
-        }));
+        members.push(DeployedMember {
+            name: host.name().to_owned(),
+            id: member.id,
+            endpoint: url.clone(),
+            leader: member.is_leader,
+            version: version.clone(),
+            database_bytes: member.database_bytes,
+        });
         rows.push([
             host.name().to_owned(),
             member.id.to_string(),

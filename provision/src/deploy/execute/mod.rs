@@ -23,19 +23,18 @@ use std::time::Duration;
 use super::context::Context;
 use super::observe::Host;
 use super::plan::{Action, Step};
-use super::remote::{Input, Outcome, Package, Progress, Readers, Remote, Request, Script};
+use super::remote::{Input, Outcome, Progress, Readers, Remote, Request, Script};
 use crate::client::parallel_map;
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::SecretSource;
+use crate::deploy::earlier_releases;
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
-use crate::{paths, version};
+use crate::paths;
 
 /// The pause before a command is repeated that found a lock held.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// Earlier releases of `provision upgrade` have no `--downgrade`, and go back without it.
-const DOWNGRADE_FLAG_SINCE: &str = "0.2.0";
 
 /// The work of one step on one host.
 struct Task<'a> {
@@ -277,8 +276,7 @@ impl Task<'_> {
     /// The package is installed last, so that a restart never starts a server that has not been tried.
     fn upgrade(&self) -> Result<(), CommandError> {
         let (remote, options) = (&self.host.remote, &self.context.options);
-        // The package's own `provision` runs the request.
-        let has_flag = |package: Package| !version::is_older(&package.version, DOWNGRADE_FLAG_SINCE);
+        let has_flag = |package| earlier_releases::has_downgrade_flag(&package);
         self.send(Request::TryServer {
             binary: &remote.packaged(paths::SERVER_BINARY),
             wait: options.wait,

@@ -17,16 +17,16 @@ use std::sync::Arc;
 use self::secret_files::SecretFiles;
 use super::HostEntry;
 use super::context::Context;
+use super::earlier_releases::{self, Release};
 use super::history::{self, History};
-use super::remote::{PlanWarning, Progress, Remote, Request, Script};
+use super::remote::{Progress, Remote, Request, Script};
 use crate::command::{CommandError, Hint, rerun};
 use crate::config::ByteSize;
 use crate::config::Spec;
 use crate::exit_code::Exit;
-use crate::host::UnitAction;
 use crate::maintenance::hard_quota;
-use crate::paths::SERVER_UNIT;
-use crate::setup::plan::{Phase, UnitStepFacts};
+use crate::setup::results::HostPlan;
+use crate::setup::warning::PlanWarning;
 use crate::version;
 
 /// A host of the file: its description, its connection, its state, and how that differs from its description.
@@ -61,7 +61,9 @@ impl Host {
     /// Whether a check leaves the disk alone: the member runs, and its `provision` has the flag for that.
     pub(crate) fn checks_only_settings(&self) -> bool {
         // A required check of the disk's speed probes the disk, which members must do one after the other.
-        self.state.member.is_some() && self.state.protocol >= 3 && !self.spec().requires_disk_probes()
+        self.state.member.is_some()
+            && Release::of(self).has_settings_only_check()
+            && !self.spec().requires_disk_probes()
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -220,23 +222,26 @@ fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, Co
             .hint(Hint::text("correct or remove it"))
     })?;
 
-    let plan = remote
+    let outcome = remote
         .send_with_progress(Request::Plan, progress)?
         .success_or(Exit::ChangesPending)?;
-    let (drifted, conflicts): (Vec<_>, Vec<_>) = plan
-        .conflicts()?
-        .into_iter()
-        .partition(|conflict| conflict.facts.can_be_overwritten);
-    let restarts = |step: &UnitStepFacts| step.unit == SERVER_UNIT && step.action == UnitAction::Restart;
+    let (plan, plan_warnings): (HostPlan, _) = if Release::of(&unchanged).has_typed_plan() {
+        (outcome.result()?, outcome.events_with("topic")?)
+    } else {
+        earlier_releases::plan::read(&outcome)?
+    };
+
+    let conflicts = plan.effects.conflicts.into_iter();
+    let (drifted, conflicts): (Vec<_>, Vec<_>) = conflicts.partition(|conflict| conflict.can_be_overwritten);
     Ok(Host {
         present: present.spec(),
         changes: present.changes(&entry.settings),
         has_manual_config: present.is_manual,
-        needs_apply: plan.exit == Exit::ChangesPending || present.has_drop_ins,
-        needs_reload: plan.steps()?.iter().any(|step| step.phase == Phase::Reload.name(true)),
-        needs_restart: plan.unit_steps()?.iter().any(restarts),
-        plan_warnings: plan.plan_warnings()?,
-        drifted: drifted.into_iter().map(|conflict| conflict.facts.path).collect(),
+        needs_apply: !plan.in_sync || present.has_drop_ins,
+        needs_reload: plan.effects.reloads_server,
+        needs_restart: plan.effects.restarts_server,
+        plan_warnings,
+        drifted: drifted.into_iter().map(|conflict| conflict.path).collect(),
         conflicts: conflicts.into_iter().map(|conflict| conflict.detail).collect(),
         ..unchanged
     })

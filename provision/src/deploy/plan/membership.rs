@@ -349,7 +349,7 @@ impl<'a> Planner<'a, '_> {
         let (quick, probing): (Vec<_>, Vec<_>) = changed.into_iter().partition(|host| host.checks_only_settings());
         self.plan.together(Action::Check, &quick);
 
-        // Earlier releases probe the disk, which would slow down a quorum if it happened on all members at once.
+        // The others probe the disk, which would slow down a quorum if it happened on all members at once.
         self.plan.one_by_one(&Action::Check, &probing);
     }
 

@@ -13,6 +13,7 @@ use super::{Action, Intent, Plan, Step, identity, invariants, leader_last, membe
 use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, Hint};
 use crate::config::{LeafRole, TlsMode};
+use crate::deploy::earlier_releases;
 use crate::deploy::observe::{Host, SeenClient};
 use crate::pki::{Rotation, RotationPhase, common_name};
 
@@ -235,12 +236,7 @@ fn clients_of_old_ca<'a>(hosts: &'a [Host], new: &str) -> BTreeMap<&'a str, BTre
         }
     }
 
-    // An earlier release reports only names, so each of its clients may have the old CA.
-    let with_unknown_ca = hosts
-        .iter()
-        .filter(|host| host.state.clients.is_empty())
-        .flat_map(|host| &host.state.connecting)
-        .filter(|name| !shared.contains(name));
+    let with_unknown_ca = earlier_releases::clients_with_unknown_ca(hosts).filter(|name| !shared.contains(name));
     for name in with_unknown_ca {
         clients.entry(name).or_default();
     }

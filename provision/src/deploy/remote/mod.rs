@@ -3,14 +3,16 @@
 mod outcome;
 mod package;
 mod probe;
+mod recovery_step;
 mod request;
 mod script;
 mod ssh;
 
-pub(crate) use outcome::{Outcome, PROTOCOL, PlanWarning};
+pub(crate) use outcome::{Outcome, PROTOCOL};
 pub(crate) use package::{Format, Package};
 use probe::Machine;
 pub(crate) use probe::Presence;
+pub(crate) use recovery_step::{RecoveryStep, SurvivorState};
 pub(crate) use request::Request;
 pub(crate) use script::{Readers, Script};
 pub(crate) use ssh::{ControlDir, HeldSession, Input, Reply};
@@ -28,7 +30,7 @@ use super::HostEntry;
 use crate::backup::hash_file;
 use crate::command::{CommandError, Hint, ShellCommand, shell_command};
 use crate::exit_code::Exit;
-use crate::host::arguments::APPLIED_VARIABLE;
+use crate::host::arguments::{APPLIED_VARIABLE, STAGED_VARIABLE};
 use crate::host::state::Sha256Hex;
 use crate::host::state_file;
 use crate::output::PROGRESS_VARIABLE;
@@ -335,6 +337,7 @@ impl Remote {
         let config = if keeps_settings { None } else { config };
         let call = Call::program(["env", &format!("{PROGRESS_VARIABLE}=1")])
             .with_arguments(keeps_settings.then(|| format!("{APPLIED_VARIABLE}=1")))
+            .with_arguments(config.map(|path| format!("{STAGED_VARIABLE}={path}")))
             .with_arguments([&self.program(), "--json"])
             .with_arguments(config.map(|path| format!("--config={path}")))
             .with_arguments(request.arguments())

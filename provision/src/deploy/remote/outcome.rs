@@ -12,31 +12,13 @@ use crate::backup::commands::list::{BackupLine, BackupList};
 use crate::backup::{BackupMeta, RemoteBackupInfo};
 use crate::checks::FindingEvent;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
+use crate::deploy::earlier_releases;
 use crate::exit_code::Exit;
-use crate::output::{StepEvent, StepStatus};
-use crate::setup::confirm::retention;
-use crate::setup::observe::schedules;
-use crate::setup::observe::unit_overrides::{DISABLED_PHASE, DROP_IN_PHASE};
-use crate::setup::plan::{ConflictFacts, UnitStepFacts};
+use crate::output::{ErrorEvent, StepEvent};
 
-/// The version of the requests and their results, which a host reports with its state. Hosts that report none have
-/// version 1: their errors have no kind.
-/// Version 3 adds `check --settings-only`.
-/// Version 4 adds `recovery-step`, and `restore --allow`.
-/// Version 5 adds the steps for signs of life and for two histories.
-/// Version 6 adds `recovery-step --no-wait`.
+/// The version of the requests and their results, which a host reports with its state. Raise it once for a release that
+/// adds either, and say in [`earlier_releases`] what the previous one lacks.
 pub(crate) const PROTOCOL: u32 = 6;
-
-/// A warning in a host's plan, which `deploy` passes on.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PlanWarning {
-    pub(crate) phase: &'static str,
-    pub(crate) text: String,
-}
-
-impl PlanWarning {
-    pub(crate) const PHASES: [&str; 4] = [retention::PHASE, schedules::PHASE, DISABLED_PHASE, DROP_IN_PHASE];
-}
 
 /// The output of a `provision --json` command.
 #[derive(Clone, Debug)]
@@ -45,34 +27,28 @@ pub(crate) struct Outcome {
     pub(crate) exit: Exit,
     /// Why the command failed, with its advice.
     pub(crate) error: String,
-    /// The same in parts. Hosts before 0.3.0 report none.
-    parts: Option<ErrorParts>,
-    /// `None` without an error, or if the host names no kind.
-    kind: Option<String>,
+    failure: Option<ErrorEvent>,
     events: Vec<Value>,
 }
 
-#[derive(Clone, Debug, Deserialize)]
-struct ErrorParts {
-    cause: String,
-    hints: Vec<Hint>,
-}
-
 impl Outcome {
-    pub(super) fn new(host: &str, reply: &Reply) -> Outcome {
+    pub(in crate::deploy) fn new(host: &str, reply: &Reply) -> Outcome {
         let events: Vec<Value> = reply
             .stdout
             .lines()
             .filter_map(|line| serde_json::from_str(line).ok())
             .collect();
-        let failure = events.iter().rfind(|event| event["error"].is_string());
-        let error = failure.and_then(|event| event["error"].as_str());
+        let failure = events
+            .iter()
+            .rev()
+            .find_map(|event| ErrorEvent::deserialize(event).ok());
         Outcome {
             host: host.to_owned(),
             exit: Exit::from_code(reply.code),
-            error: error.map_or_else(|| failure_text(reply), str::to_owned),
-            parts: failure.and_then(|event| ErrorParts::deserialize(event).ok()),
-            kind: failure.and_then(|event| event["kind"].as_str().map(str::to_owned)),
+            error: failure
+                .as_ref()
+                .map_or_else(|| failure_text(reply), |event| event.error.clone()),
+            failure,
             events,
         }
     }
@@ -88,7 +64,12 @@ impl Outcome {
             Ok(self)
         } else if self.is_unknown_request() {
             Err(self.other_version("it lacks a command").and(&self.error))
-        } else if let Some(ErrorParts { cause, hints }) = self.parts {
+        } else if let Some(ErrorEvent {
+            cause: Some(cause),
+            hints,
+            ..
+        }) = self.failure
+        {
             let hints = hints.into_iter().map(|hint| hint.on_host(&self.host));
             Err(CommandError::on_host(&self.host, self.exit, &cause).with_hints(hints))
         } else {
@@ -103,9 +84,9 @@ impl Outcome {
 
     /// Whether the cause may be a missing configuration. The command has then changed nothing.
     pub(super) fn may_lack_config(&self) -> bool {
-        match &self.kind {
+        match self.failure.as_ref().and_then(|event| event.kind.as_deref()) {
             Some(kind) => kind == ErrorKind::ConfigurationUnreadable.json_name(),
-            None => self.exit == Exit::BadConfiguration && !self.is_unknown_request(),
+            None => earlier_releases::may_lack_config(self.exit) && !self.is_unknown_request(),
         }
     }
 
@@ -117,31 +98,16 @@ impl Outcome {
     }
 
     pub(crate) fn steps(&self) -> Result<Vec<StepEvent>, CommandError> {
-        self.parse_events(|event| event["phase"].is_string())
+        self.events_with("phase")
     }
 
-    pub(crate) fn conflicts(&self) -> Result<Vec<StepEvent<ConflictFacts>>, CommandError> {
-        self.parse_events(|event| event["phase"] == ConflictFacts::PHASE)
+    pub(crate) fn steps_in<F: DeserializeOwned>(&self, phase: &str) -> Result<Vec<StepEvent<F>>, CommandError> {
+        self.parse_events(|event| event.get("phase").is_some_and(|its| its == phase))
     }
 
-    /// The warnings of a plan about backups that it would delete, skipped runs, and settings that systemd overrides.
-    pub(crate) fn plan_warnings(&self) -> Result<Vec<PlanWarning>, CommandError> {
-        let warnings = self
-            .steps()?
-            .into_iter()
-            .filter(|step| step.status == StepStatus::Warning);
-        let relayed = |step: StepEvent| {
-            let phase = PlanWarning::PHASES.into_iter().find(|phase| *phase == step.phase)?;
-            Some(PlanWarning {
-                phase,
-                text: step.detail,
-            })
-        };
-        Ok(warnings.filter_map(relayed).collect())
-    }
-
-    pub(crate) fn unit_steps(&self) -> Result<Vec<UnitStepFacts>, CommandError> {
-        self.parse_events(|event| event["unit"].is_string())
+    /// The events that have `key`, which must be a `T` each.
+    pub(crate) fn events_with<T: DeserializeOwned>(&self, key: &str) -> Result<Vec<T>, CommandError> {
+        self.parse_events(|event| event.get(key).is_some_and(|value| !value.is_null()))
     }
 
     /// The step of a fix also names its check, but is no finding.
@@ -165,7 +131,7 @@ impl Outcome {
         self.exit == Exit::Done && self.result::<BackupList>().is_ok_and(|list| list.count == 0)
     }
 
-    fn parse_events<T: DeserializeOwned>(&self, is_wanted: fn(&Value) -> bool) -> Result<Vec<T>, CommandError> {
+    fn parse_events<T: DeserializeOwned>(&self, is_wanted: impl Fn(&Value) -> bool) -> Result<Vec<T>, CommandError> {
         self.events
             .iter()
             .filter(|event| is_wanted(event))
@@ -204,10 +170,8 @@ mod tests {
     use super::*;
     use crate::checks::Verdict;
     use crate::command::CommandError;
-    use crate::host::UnitAction;
     use crate::maintenance::commands::update_os::UpdateResult;
-
-    use crate::pki::commands::token::CreatedToken;
+    use crate::pki::results::CreatedToken;
 
     fn outcome(stdout: &str) -> Outcome {
         Outcome::new(
@@ -222,15 +186,6 @@ mod tests {
     /// The lines have the keys that released versions print. Add lines, but never change one.
     #[test]
     fn output_of_earlier_releases_is_read() {
-        let plan = outcome(
-            r#"{"action":"restart","detail":"d","phase":"units","status":"pending","unit":"holdfast.service","v":1}
-            {"can_be_overwritten":true,"detail":"edited","path":"/etc/a","phase":"drift","status":"warn","v":1}
-            {"result":{"conflicts":1,"in_sync":false,"resumes":false,"steps":1},"v":1}"#,
-        );
-        assert_eq!(plan.unit_steps().expect("steps")[0].action, UnitAction::Restart);
-        assert!(plan.conflicts().expect("conflicts")[0].facts.can_be_overwritten);
-        assert_eq!(plan.steps().expect("steps")[1].status, StepStatus::Warning);
-
         let check = outcome(r#"{"check":"gone","fix":"","numbers":null,"status":"fail","threshold":"","value":"1"}"#);
         assert_eq!(check.findings().expect("findings")[0].status, Verdict::Fail);
 
@@ -264,19 +219,6 @@ mod tests {
             !outcome("").lists_no_backup(),
             "without a result, the host may have backups"
         );
-    }
-
-    #[test]
-    fn retention_warnings_are_read_from_a_plan() {
-        let plan = outcome(
-            r#"{"detail":"2 backups","phase":"retention","status":"warn"}
-            {"detail":"edited","phase":"drift","status":"warn"}"#,
-        );
-        let expected = PlanWarning {
-            phase: "retention",
-            text: "2 backups".to_owned(),
-        };
-        assert_eq!(plan.plan_warnings().expect("steps"), [expected]);
     }
 
     #[test]
@@ -327,10 +269,5 @@ mod tests {
             "{error}"
         );
         assert!(result("").is_err());
-        assert!(
-            outcome(r#"{"phase":"drift","status":"warn","detail":""}"#)
-                .conflicts()
-                .is_err()
-        );
     }
 }

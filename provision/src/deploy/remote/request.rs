@@ -76,7 +76,7 @@ pub(crate) enum Request<'a> {
     },
     ListLocalBackups,
     ListBucket,
-    /// Records that the store was created empty on purpose. Hosts up to 0.3.0 do not know it.
+    /// Records that the store was created empty on purpose.
     KeepNewStore,
     /// The command line of the operator, or of a step of a recovery.
     Forwarded(&'a [String]),

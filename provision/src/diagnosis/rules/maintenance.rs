@@ -10,7 +10,7 @@ use crate::diagnosis::{BackupAge, Finding, Member, Observation, Remedy, State};
 use crate::exit_code::Exit;
 use crate::host::render::{ARCHIVE_UNIT, BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER, REPAIR_TIMER};
 use crate::paths::{SERVER_UNIT, UNIT_DIR};
-use crate::setup::observe::unit_overrides::DROP_IN_PHASE;
+use crate::setup::warning::WarningTopic;
 
 impl Unit {
     /// Why the unit does not do its work, whether or not it is active.
@@ -244,7 +244,11 @@ impl HostRules<'_> {
                 );
             }
         }
-        for found in extended.overrides.iter().filter(|found| found.phase == DROP_IN_PHASE) {
+        for found in extended
+            .overrides
+            .iter()
+            .filter(|found| found.phase == WarningTopic::DropIn)
+        {
             let remedy = Remedy::run(shell_command!["systemctl", "daemon-reload"]).after("correct the drop-in");
             let effect = "the unit may not run as you expect";
             self.add(

@@ -1,7 +1,6 @@
 //! `provision join` and `provision replace`.
 
 use clap::Args;
-use serde_json::json;
 
 use crate::backup::commands as backup;
 use crate::client::contact::{ClusterContact, contact_any};
@@ -12,6 +11,7 @@ use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
 use crate::membership::host::{self, MembershipArguments, preparations, report_step};
+use crate::membership::results::Removal;
 use crate::membership::{JoinMode, JoinStep, check_removal};
 use crate::output::Output;
 use crate::paths::{self};
@@ -88,7 +88,7 @@ fn remove_other(
         .map(|it| &it.listed)
         .find(|it| it.name == *name)
     else {
-        output.result(json!({ "changed": 0 }));
+        output.result(Removal::NONE);
         output.line(&format!("There is no member {name}. {next}"));
         return Ok(Exit::Done);
     };
@@ -115,7 +115,7 @@ fn remove_other(
     }
     MembershipClient::connect(&contact.via)?.remove(old.id)?;
     report_step(output, &remove, None);
-    output.result(json!({ "changed": 1, "removed": old.id.to_string() }));
+    output.result(Removal::of(old.id));
     output.line(&next);
     Ok(Exit::Done)
 }

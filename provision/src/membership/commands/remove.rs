@@ -18,6 +18,7 @@ use crate::host::prepare::{WhenMissing, prepare};
 use crate::membership::check_departure;
 use crate::membership::host::MembershipArguments;
 use crate::membership::host::preparations;
+use crate::membership::results::Removal;
 use crate::output::{Output, StepStatus};
 use crate::paths;
 
@@ -47,7 +48,7 @@ pub(crate) fn run(
     let by_name = members.iter().find(|member| member.name == *name);
     let by_id = || members.iter().find(|it| it.id.to_string() == *name);
     let Some(leaving) = by_name.or_else(by_id) else {
-        output.result(json!({ "changed": 0 }));
+        output.result(Removal::NONE);
         output.line(&format!("There is no member {name}. Next: provision members"));
         return Ok(Exit::Done);
     };
@@ -87,7 +88,7 @@ pub(crate) fn run(
     let text = format!("{name} was removed from the cluster; its server will exit");
     let facts = json!({ "member": leaving.id.to_string() });
     output.log(StepStatus::Changed, PHASE, &text, facts);
-    output.result(json!({ "changed": 1, "removed": leaving.id.to_string() }));
+    output.result(Removal::of(leaving.id));
     let voters = members
         .iter()
         .filter(|member| !member.is_learner && member.id != leaving.id);

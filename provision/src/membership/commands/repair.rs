@@ -17,6 +17,7 @@ use crate::host::{MemberDirs, data_origin, server_damage};
 use crate::membership::check_removal;
 use crate::membership::host::{MembershipArguments, replace_holding};
 use crate::membership::repair::{LastRepair, require_agreeing_majority};
+use crate::membership::results::Removal;
 use crate::output::{Output, StepStatus};
 use crate::setup;
 use crate::setup::plan::Goal;
@@ -29,7 +30,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     let last = LastRepair::read()?;
     let resumed = last.clone().filter(|last| last.is_in_progress(now));
     let Some(damage) = resumed.as_ref().map(|it| it.damage.clone()).or_else(server_damage) else {
-        output.result(json!({ "changed": 0 }));
+        output.result(Removal::NONE);
         output.line("Nothing to do: the server has not stopped because of damage.");
         return Ok(Exit::Done);
     };

@@ -1,7 +1,5 @@
 //! `provision pki init`: creates the cluster's CA and this host's certificates.
 
-use serde_json::json;
-
 use super::common::{is_first_boot_pending, show_issued};
 use crate::clock;
 use crate::command::{CommandError, guard};
@@ -10,6 +8,7 @@ use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::lock_host;
 use crate::output::Output;
+use crate::pki::results::InitializedCa;
 use crate::pki::{self, CertDir, ReadRecordedCa};
 
 pub(super) fn run(
@@ -27,12 +26,12 @@ pub(super) fn run(
     let made = pki::issue_missing(&cert_dir, spec, &pki::host_name(), now)?;
     let authority = cert_dir.authority()?;
     show_issued(&made, output);
-    output.result(json!({
-        "founded": is_new_ca,
-        "made": made.len(),
-        "fingerprint": authority.fingerprint(),
-        "dir": cert_dir.path(),
-    }));
+    output.result(InitializedCa {
+        founded: is_new_ca,
+        made: made.len(),
+        fingerprint: authority.fingerprint(),
+        dir: cert_dir.path().to_owned(),
+    });
     let key = cert_dir.authority_path("ca.key");
     output.line(&if is_new_ca {
         format!(

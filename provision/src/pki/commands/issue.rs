@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use serde_json::json;
 
 use super::common::show_issued;
 use crate::clock;
@@ -12,6 +11,7 @@ use crate::config::{LeafRole, Spec, TimeSpan, VALIDITY_MAX, VALIDITY_MIN, is_cer
 use crate::exit_code::Exit;
 use crate::host::render::PEER_COMMON_NAME;
 use crate::output::Output;
+use crate::pki::results::IssuedCertificates;
 use crate::pki::{self, CertDir, CertificateSpec, FileOwner, PkiError, TrustedCas};
 
 #[derive(Debug, Args)]
@@ -114,7 +114,10 @@ pub(crate) fn issue(
         )?);
     }
     show_issued(&made, output);
-    output.result(json!({ "made": made.len(), "dir": arguments.out }));
+    output.result(IssuedCertificates {
+        made: made.len(),
+        dir: arguments.out.clone(),
+    });
     if roles.contains(&LeafRole::Client) && arguments.common_name.is_none() {
         output.line("client.crt is for the user root, who has full access.");
     }

@@ -1,7 +1,6 @@
 //! `provision pki join`: gets this host's certificates from the host that signs.
 
 use clap::Args;
-use serde_json::json;
 
 use super::common::{is_first_boot_pending, show_issued};
 use crate::clock;
@@ -12,6 +11,7 @@ use crate::host::arguments::GlobalArguments;
 use crate::host::file_error;
 use crate::host::prepare::lock_host;
 use crate::output::Output;
+use crate::pki::results::IssuedCertificates;
 use crate::pki::{self, CertDir, JoinTarget, KeyPolicy};
 
 #[derive(Debug, Args)]
@@ -47,7 +47,10 @@ pub(super) fn run(
     };
     let made = pki::join(&cert_dir, spec, &pki::host_name(), &invitation, keys, now)?;
     show_issued(&made, output);
-    output.result(json!({ "made": made.len(), "dir": cert_dir.path() }));
+    output.result(IssuedCertificates {
+        made: made.len(),
+        dir: cert_dir.path().to_owned(),
+    });
     output.line(if is_first_boot_pending() {
         "This host has its certificates and continues by itself."
     } else {

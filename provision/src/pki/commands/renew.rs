@@ -15,6 +15,7 @@ use crate::host::addresses::missing_address;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::lock_host;
 use crate::output::{Output, StepStatus};
+use crate::pki::results::RenewedCertificates;
 use crate::pki::{self, CertDir, KeyPolicy};
 
 #[derive(Debug, Args)]
@@ -51,7 +52,7 @@ pub(super) fn run(
     let made = made?;
     confirmed.transpose()?;
     show_issued(&made, output);
-    output.result(json!({ "made": made.len() }));
+    output.result(RenewedCertificates { made: made.len() });
     if made.is_empty() {
         output.line("No certificate is due.");
     } else {
@@ -87,7 +88,9 @@ fn renew_kubeadm(
         errors.dedup();
         return Err(CommandError::failed(errors.join("\n")));
     }
-    output.result(json!({ "made": renewal.changed.len() }));
+    output.result(RenewedCertificates {
+        made: renewal.changed.len(),
+    });
     output.line(if renewal.changed.is_empty() {
         "No certificate is due."
     } else {

@@ -14,6 +14,7 @@ use crate::host::state::Sha256Hex;
 use crate::host::systemd;
 use crate::host::{Ownership, file_error, replace_file};
 use crate::output::{Output, StepStatus};
+use crate::pki::results::ClientRenewal;
 use crate::pki::{ApplicationDir, PkiError};
 use crate::{clock, paths};
 
@@ -85,7 +86,10 @@ pub(super) fn run(arguments: &RenewClientArguments, output: &Output) -> Result<E
         let timer = install_timer(&dir, arguments.reload.as_deref())?;
         output.log(StepStatus::Changed, PHASE, &format!("{timer} renews it"), json!({}));
     }
-    output.result(json!({ "renewed": renews, "not_after": leaf.not_after }));
+    output.result(ClientRenewal {
+        renewed: renews,
+        not_after: leaf.not_after,
+    });
     Ok(Exit::Done)
 }
 

@@ -16,6 +16,7 @@ use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::lock_host;
 use crate::output::{Output, StepStatus};
+use crate::pki::results::RotationResult;
 use crate::pki::{self, Applications, CertDir, PkiError, Rotation, RotationProgress};
 
 /// How often to check the other members during a rotation.
@@ -75,7 +76,7 @@ pub(super) fn run(
             }
             RotationProgress::Done => {
                 bar.clear();
-                output.result(json!({ "rotated": true }));
+                output.result(RotationResult::COMPLETE);
                 output.line("The members now trust only the new CA.");
                 output.line("Clients need new files, from provision deploy or provision pki issue.");
                 return Ok(Exit::Done);
@@ -87,7 +88,11 @@ pub(super) fn run(
                     let text = format!("waiting for {member}");
                     output.log(StepStatus::Pending, PHASE, &text, facts);
                 }
-                output.result(json!({ "rotated": false, "phase": phase, "waiting": pending.len() }));
+                output.result(RotationResult {
+                    rotated: false,
+                    phase: Some(phase),
+                    waiting: Some(pending.len()),
+                });
                 output.line("They take this step at their next renewal. Next: provision pki renew on each of them (or wait for the timers), then here again: provision pki rotate-ca");
                 return Ok(Exit::PartlyDone);
             }

@@ -15,6 +15,7 @@ use crate::config::Spec;
 use crate::exit_code::Exit;
 use crate::host::{Target, UnitAction, file_error, systemd};
 use crate::output::{Output, StepStatus};
+use crate::pki::results::SignerRun;
 use crate::pki::{self, Admission, CertDir, ConnectionOutcome};
 
 /// How often to reread the configuration.
@@ -44,7 +45,7 @@ pub(super) fn run(
         output.line(
             "No token is valid and no host has joined, so there is nothing to serve. Next: provision token create",
         );
-        output.result(json!({ "served": false }));
+        output.result(SignerRun { served: false });
         return Ok(Exit::Done);
     }
     let listener = TcpListener::bind(listen).map_err(file_error("listen on", listen))?;
@@ -76,7 +77,7 @@ pub(super) fn run(
         spec = read_spec()?;
     }
     output.line("No token is valid any more.");
-    output.result(json!({ "served": true }));
+    output.result(SignerRun { served: true });
     Ok(Exit::Done)
 }
 

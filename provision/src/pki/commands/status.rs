@@ -8,6 +8,7 @@ use crate::clock;
 use crate::config::{Spec, TlsMode};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepLine, StepStatus};
+use crate::pki::results::CertificateCounts;
 use crate::pki::{self, CertDir, CertificateStatus};
 
 pub(super) fn run(spec: &Spec, output: &Output) -> Exit {
@@ -20,7 +21,10 @@ pub(super) fn run(spec: &Spec, output: &Output) -> Exit {
         output.log(StepStatus::Warning, "renewal", &warning, json!({}));
     }
     let urgent = rows.iter().filter(|row| row.is_urgent()).count();
-    output.result(json!({ "certificates": rows.len(), "urgent": urgent }));
+    output.result(CertificateCounts {
+        certificates: rows.len(),
+        urgent,
+    });
     if urgent == 0 {
         return Exit::Done;
     }

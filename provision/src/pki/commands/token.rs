@@ -2,7 +2,6 @@
 
 use clap::{Args, Subcommand};
 use provision_base::subprocess::SubprocessError;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::clock;
@@ -14,6 +13,7 @@ use crate::host::prepare::{WhenMissing, configuration};
 use crate::host::render::PKI_UNIT;
 use crate::host::systemd;
 use crate::output::{Output, StepLine, StepStatus};
+use crate::pki::results::{CreatedToken, RevokedToken, TokenCount};
 use crate::pki::{self, Admission, CertDir, StoredToken, TokenPolicy, TokenStore};
 
 /// The maximum lifetime of a token. Older tokens tend to be forgotten and never revoked.
@@ -47,17 +47,6 @@ pub(crate) struct RevokeArguments {
     /// The id, as printed by provision token list
     #[arg(value_name = "ID")]
     id: String,
-}
-
-/// The result of `provision token create`, which `provision deploy` reads.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct CreatedToken {
-    pub(crate) token: String,
-    pub(crate) id: String,
-    /// The expiry time in Unix seconds.
-    ends: u64,
-    /// Whether the signing server runs.
-    serving: bool,
 }
 
 pub(crate) fn run(global: &GlobalArguments, command: &TokenCommand, output: &Output) -> Result<Exit, CommandError> {
@@ -97,12 +86,12 @@ fn create(
     let serving = start_serving();
     let host = pki::names(spec, crate::config::LeafRole::Server, &pki::host_name());
     let host = host.first().map_or("HOST", String::as_str);
-    output.result(json!(CreatedToken {
+    output.result(CreatedToken {
         token: token.to_string(),
         id: token.id.clone(),
         ends: expires_at,
-        serving: serving.is_ok()
-    }));
+        serving: serving.is_ok(),
+    });
     output.line(&format!("{token}"));
     output.line(&format!(
         "It is valid for {} until {} and is not shown again.",
@@ -184,7 +173,7 @@ fn list(dir: &CertDir, output: &Output) -> Result<Exit, CommandError> {
             }),
         });
     }
-    output.result(json!({ "tokens": valid.len() }));
+    output.result(TokenCount { tokens: valid.len() });
     if valid.is_empty() {
         output.line("There is no valid token.");
     }
@@ -201,7 +190,7 @@ fn revoke(dir: &CertDir, id: &str, output: &Output) -> Result<Exit, CommandError
         let why = format!("there is no token {id:?}");
         return Err(CommandError::failed(why).hint(Hint::run("see", shell_command!["provision", "token", "list"])));
     }
-    output.result(json!({ "revoked": id }));
+    output.result(RevokedToken { revoked: id.to_owned() });
     output.line("The token is revoked. Hosts that joined with it are not affected.");
     Ok(Exit::Done)
 }

@@ -1,20 +1,17 @@
 //! The pipeline's target on the hosts of a cluster's file, which it reaches over ssh.
 
-mod earlier_releases;
 mod steps;
 pub(super) mod stored;
 
 use provision_base::text::list_words;
-use serde_json::{Value, json};
 
-use self::earlier_releases::Release;
 use self::stored::Wanted;
 use super::decision::{Data, Decision, Stored, Way};
 use super::liveness::{ArchiveActivity, Contact, Watch};
 use super::pipeline::{self, Target};
 use super::plan::{Action, Plan, Step};
-use super::protocol::RecoveryStep;
 use super::request::{Goal, Request};
+use super::results::{PlanDetails, ProbedMembers};
 use crate::backup::ahead::Ahead;
 use crate::backup::newest::{Comparison, Reading, Source, Survey, UnreadKind};
 use crate::client::parallel_map;
@@ -23,8 +20,9 @@ use crate::command::{CommandError, rerun};
 use crate::config::{ByteSize, StoragePrefix};
 use crate::deploy::context::Context;
 use crate::deploy::converge::{self, Run, with_next_step};
+use crate::deploy::earlier_releases::{Release, recovery as earlier_releases};
 use crate::deploy::observe::{Host, RecoveryRecord, find_backups};
-use crate::deploy::remote::Script;
+use crate::deploy::remote::{RecoveryStep, Script};
 use crate::deploy::{confirm, execute, plan as deployment, situation};
 use crate::diagnosis::{Condition, Situation};
 use crate::exit_code::Exit;
@@ -140,13 +138,17 @@ impl Cluster<'_> {
     }
 
     fn survey(&self, host: &Host, reading: Reading) -> Result<Survey, CommandError> {
-        let step = match reading {
+        let step = match earlier_releases::possible_reading(host, reading) {
             Reading::Member => RecoveryStep::ReadMember,
             Reading::Listings => RecoveryStep::ReadListings,
             Reading::Everything => RecoveryStep::ReadAll,
         };
         if !Release::of(host).has(step) {
-            return self.survey_earlier_release(host, reading);
+            let newest_backup = |origin| {
+                let preview = self.preview(host, &Wanted::Latest)?;
+                Ok(preview.source(self.request.from_cluster.or(Some(origin))))
+            };
+            return earlier_releases::survey(host, reading, |words| self.send_quietly(host, words), newest_backup);
         }
 
         let mut words = step.words(self.request.from_cluster);
@@ -298,14 +300,16 @@ impl Target for Cluster<'_> {
             if self.request.goal.is_restore() { &all } else { stopping },
         );
         if !Release::of(host).has(RecoveryStep::Probe) {
-            self.probe_from_earlier_release(host, stopping)
-                .map_err(keeping_refusal)?;
+            if let Some(words) = earlier_releases::probe_words(host, stopping) {
+                self.send(host, &words).map_err(keeping_refusal)?;
+            }
             return Ok(Vec::new());
         }
 
         let mut words = RecoveryStep::Probe.words(None);
         words.extend(stopping.iter().map(|name| format!("--stopping={name}")));
-        self.send(host, &words).map_err(keeping_refusal)?.result()
+        let ProbedMembers(contacts) = self.send(host, &words).map_err(keeping_refusal)?.result()?;
+        Ok(contacts)
     }
 
     fn watch_archive(&self, host: &str, origin: StoragePrefix, watch: Watch) -> Result<ArchiveActivity, CommandError> {
@@ -315,7 +319,7 @@ impl Target for Cluster<'_> {
         }
 
         let mut words = step.words(Some(origin));
-        if watch == Watch::ReadEnd && Release::of(host) == Release::Current {
+        if watch == Watch::ReadEnd && Release::of(host).reads_end_of_archive() {
             words.push("--no-wait".to_owned());
         }
         self.send(host, &words)?.result()
@@ -394,8 +398,10 @@ impl Target for Cluster<'_> {
         self.execute_step(step, decision)
     }
 
-    fn plan_result(&self, _plan: &Plan) -> Value {
-        json!({ "partial": self.hosts.iter().all(|host| host.state.member.is_none()) })
+    fn plan_result(&self, _plan: &Plan) -> PlanDetails {
+        PlanDetails::Scope {
+            partial: self.hosts.iter().all(|host| host.state.member.is_none()),
+        }
     }
 
     fn finish(&mut self, plan: &Plan) -> Result<Exit, CommandError> {

@@ -2,21 +2,22 @@
 
 use std::time::Duration;
 
-use super::earlier_releases::Release;
+use super::stored::Wanted;
 use super::{Cluster, Task};
 use crate::client::parallel_map;
 use crate::command::rerun::same_command;
 use crate::command::{CommandError, ErrorKind};
 use crate::config::StoragePrefix;
 use crate::deploy::converge::converge_members;
+use crate::deploy::earlier_releases::{Release, recovery as earlier_releases};
 use crate::deploy::observe::{Host, RecoveryRecord};
+use crate::deploy::remote::RecoveryStep;
 use crate::deploy::remote::{Outcome, Request, Script};
 use crate::deploy::{execute, plan};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 use crate::recovery::decision::{Data, Decision, Way};
 use crate::recovery::plan::{Action, Step};
-use crate::recovery::protocol::RecoveryStep;
 
 impl Cluster<'_> {
     pub(super) fn execute_step(&mut self, step: &Step, decision: &Decision) -> Result<(), CommandError> {
@@ -138,7 +139,8 @@ impl Cluster<'_> {
             (_, Data::Newest | Data::Stored) => (RecoveryStep::Rebuild, decision.comparison.wanted),
         };
         if !Release::of(host).has(step) {
-            return self.rebuild_words_of_earlier_release(host, source);
+            let restore_latest = self.restore_words(host, &Wanted::Latest, self.confirmation());
+            return earlier_releases::rebuild_words(source, self.confirmation(), restore_latest);
         }
         [
             step.words(cluster),

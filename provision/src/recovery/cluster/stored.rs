@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use super::Cluster;
-use super::earlier_releases::Release;
 use crate::backup::BackupName;
 use crate::backup::newest::{Comparison, Survey};
 use crate::clock;
 use crate::command::guard::Consent;
 use crate::command::{CommandError, Hint, rerun};
 use crate::deploy::context::STAGING_DIR;
+use crate::deploy::earlier_releases::Release;
 use crate::deploy::observe::Host;
 use crate::recovery::decision::Stored;
 use crate::recovery::host::stored::RestorePreview;

@@ -12,6 +12,7 @@ use crate::config::{ClusterId, StoragePrefix};
 use crate::deploy::context::{AbsentHosts, Context, Options, PackageUse};
 use crate::deploy::converge::Run;
 use crate::deploy::plan::Intent;
+use crate::deploy::remote::SurvivorState;
 use crate::deploy::{ClusterFile, applied_settings};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
@@ -23,7 +24,6 @@ use crate::recovery::host::ThisHost;
 use crate::recovery::host::rebuild::{LocationArguments, Rebuild};
 use crate::recovery::host::units::Locks;
 use crate::recovery::pipeline;
-use crate::recovery::protocol::SurvivorState;
 use crate::recovery::request::{Goal, Request};
 
 #[derive(Debug, Args)]
@@ -159,6 +159,6 @@ fn look(rebuild: &Rebuild<'_>, output: &Output) -> Result<Exit, CommandError> {
         "Run this on every host that still has its data. Recover on the one with the highest term, or if those \
          are equal, the highest applied index.",
     );
-    output.result(json!(state));
+    output.result(state);
     Ok(Exit::Done)
 }

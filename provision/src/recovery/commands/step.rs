@@ -1,12 +1,12 @@
 //! `provision recovery-step`: the parts of a recovery that `provision recover --cluster` runs on a host.
 
 use clap::Args;
-use serde_json::json;
 
 use crate::backup::ahead;
 use crate::backup::newest::Reading;
 use crate::command::CommandError;
 use crate::config::StoragePrefix;
+use crate::deploy::remote::RecoveryStep;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration};
@@ -14,7 +14,7 @@ use crate::output::Output;
 use crate::recovery::host::rebuild::{LocationArguments, Rebuild};
 use crate::recovery::host::units::{self, Locks};
 use crate::recovery::liveness::{Response, Watch};
-use crate::recovery::protocol::RecoveryStep;
+use crate::recovery::results::{NoArchive, ProbedMembers};
 
 #[derive(Debug, Args)]
 pub(crate) struct StepArguments {
@@ -55,17 +55,13 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &StepArguments, output: &
         }
     }
 
-    let survey = |reading| {
-        rebuild
-            .read(reading, cluster)
-            .map(|data| output.result(json!(data.survey)))
-    };
+    let survey = |reading| rebuild.read(reading, cluster).map(|data| output.result(data.survey));
     match arguments.step {
         RecoveryStep::ReadMember => survey(Reading::Member)?,
         RecoveryStep::ReadListings => survey(Reading::Listings)?,
         RecoveryStep::ReadAll => survey(Reading::Everything)?,
-        RecoveryStep::ReadAhead => output.result(json!(rebuild.read_ahead(cluster)?.0)),
-        RecoveryStep::Probe => output.result(json!(rebuild.probe_members(&arguments.stopping, None)?)),
+        RecoveryStep::ReadAhead => output.result(rebuild.read_ahead(cluster)?.0),
+        RecoveryStep::Probe => output.result(ProbedMembers(rebuild.probe_members(&arguments.stopping, None)?)),
         RecoveryStep::Check => {
             for contact in rebuild.probe_members(&[], None)? {
                 if let Response::Unknown(why) = contact.response {
@@ -78,7 +74,10 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &StepArguments, output: &
         }
         RecoveryStep::WatchArchive => {
             let watch = if arguments.no_wait { Watch::ReadEnd } else { Watch::Wait };
-            output.result(json!(cluster.map(|origin| rebuild.watch_archive(origin, watch))));
+            match cluster {
+                Some(origin) => output.result(rebuild.watch_archive(origin, watch)),
+                None => output.result(NoArchive),
+            }
         }
         RecoveryStep::Stop => rebuild.member.stop()?,
         RecoveryStep::SaveMember => rebuild.save_member(),

@@ -11,7 +11,7 @@ pub(super) mod units;
 
 use std::path::PathBuf;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use self::rebuild::{Rebuild, Rebuilt};
 use self::selection::SourceArguments;
@@ -23,6 +23,7 @@ use super::liveness::{ArchiveActivity, Contact, Watch};
 use super::pipeline::Target;
 use super::plan::{Action, Plan, Step};
 use super::request::{Goal, Request};
+use super::results::{NoRebuild, PlanDetails, RebuiltMember};
 use crate::applications::single_host;
 use crate::backup::ahead::Ahead;
 use crate::backup::newest::{Comparison, Reading, Source};
@@ -320,16 +321,17 @@ impl Target for ThisHost<'_> {
         Ok(())
     }
 
-    fn plan_result(&self, plan: &Plan) -> Value {
+    fn plan_result(&self, plan: &Plan) -> PlanDetails {
         match self.preview.clone() {
             Some(mut preview) => {
                 preview.obstacle.clone_from(&plan.obstacle);
-                json!(preview)
+                PlanDetails::Restore(preview)
             }
-            None if plan.steps.is_empty() => {
-                json!({ "diagnosis": self.situation().diagnose().json(), "revision": null })
-            }
-            None => json!({}),
+            None if plan.steps.is_empty() => PlanDetails::Unchanged {
+                diagnosis: self.situation().diagnose().json(),
+                revision: (),
+            },
+            None => PlanDetails::None {},
         }
     }
 
@@ -358,38 +360,34 @@ impl Target for ThisHost<'_> {
             single_host::warn_of_surplus_access(self.rebuild.spec, output);
         }
 
-        let mut result = match &self.rebuilt {
-            Some(Rebuilt {
-                source,
-                data,
-                token,
-                member,
-                cluster,
-            }) => json!({
-                "backup": source,
-                "revision": data.revision,
-                "keys": data.keys,
-                "kept": data.kept,
-                "token": token,
-                "member": member,
-                "cluster": cluster,
-                "copy": self.copy,
-            }),
-            None => json!({ "revision": null }),
-        };
-
         // The other commands promise only the new member. A recovery is complete when the other hosts have rejoined.
-        let mut exit = Exit::Done;
+        let (mut exit, mut diagnosis) = (Exit::Done, None);
         if self.request.goal == Goal::Recover && !is_stopped {
-            let diagnosis = self.situation().diagnose();
-            output.line(&diagnosis.headline());
-            result["diagnosis"] = diagnosis.json();
-            exit = exit_of_recovery(&diagnosis);
+            let found = self.situation().diagnose();
+            output.line(&found.headline());
+            (exit, diagnosis) = (exit_of_recovery(&found), Some(found.json()));
         } else if !is_stopped && let Some(refused) = self.situation().diagnose().find(State::WritesRefused) {
             output.line(&refused.error(ErrorKind::Unhealthy).to_string());
             exit = Exit::Unhealthy;
         }
-        output.result(result);
+
+        match self.rebuilt.take() {
+            Some(rebuilt) => output.result(RebuiltMember {
+                backup: rebuilt.source,
+                revision: rebuilt.data.revision,
+                keys: rebuilt.data.keys,
+                kept: rebuilt.data.kept,
+                token: rebuilt.token,
+                member: rebuilt.member,
+                cluster: rebuilt.cluster,
+                copy: self.copy.take(),
+                diagnosis,
+            }),
+            None => output.result(NoRebuild {
+                revision: (),
+                diagnosis,
+            }),
+        }
         Ok(exit)
     }
 }

@@ -1,6 +1,7 @@
 //! Fetches the data of a restore on this host, and finds what the restore undoes in the backups.
 
 use provision_base::text::pluralize;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::rebuild::Rebuild;
@@ -13,12 +14,13 @@ use crate::config::{ClusterId, StoragePrefix};
 use crate::recovery::decision::Stored;
 
 /// The result of `provision restore --plan`, which `provision deploy --restore` reads.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct RestorePreview {
     backup: String,
-    /// Has no default on purpose: a host from before release 0.1.0 might choose the wrong backup.
+    // Has no default on purpose: a host from before release 0.1.0 might choose the wrong backup.
     summary: String,
     revision: u64,
+    /// Why the restore would be refused now.
     pub(super) obstacle: Option<String>,
     #[serde(default)]
     ca_fingerprint: Option<String>,
@@ -27,9 +29,10 @@ pub(crate) struct RestorePreview {
     origin: Option<StoragePrefix>,
     #[serde(default)]
     pub(crate) undone: Vec<String>,
-    /// As in a [`Source`]. Absent before 0.5.0.
+    /// The bytes of the snapshot. Absent before 0.5.0.
     #[serde(default)]
     size: Option<u64>,
+    /// The bytes that the host has for a restore. Absent before 0.5.0.
     #[serde(default)]
     available: Option<u64>,
 }

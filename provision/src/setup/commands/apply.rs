@@ -2,7 +2,6 @@
 
 use clap::Args;
 use provision_base::text::pluralize;
-use serde_json::json;
 
 use crate::command::CommandError;
 use crate::command::guard::Consent;
@@ -11,6 +10,7 @@ use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::WhenMissing;
 use crate::output::Output;
+use crate::setup::results::AppliedPlan;
 use crate::setup::{Activation, Converged, Outcome, Request, confirm, converge, summary};
 
 #[derive(Debug, Args)]
@@ -62,7 +62,10 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &ApplyArguments, output: 
         Outcome::Done(done) => *done,
     };
 
-    output.result(json!({ "changed": plan.step_count(), "in_sync": in_sync }));
+    output.result(AppliedPlan {
+        changed: plan.step_count(),
+        in_sync,
+    });
     if in_sync && plan.is_empty() {
         output.line("In sync: nothing changed.");
     } else {

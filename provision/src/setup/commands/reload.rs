@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use clap::Args;
 use provision_base::text::pluralize;
-use serde_json::json;
 
 use crate::clock;
 use crate::command::{CommandError, ErrorKind};
@@ -17,6 +16,7 @@ use crate::output::Output;
 use crate::paths::{RELOAD_MARKER, SERVER_UNIT};
 use crate::setup::execute::ApplyError;
 use crate::setup::observe::overridden_edits;
+use crate::setup::results::Reloaded;
 use crate::setup::{Converged, Outcome, Request, converge};
 
 /// How long the completion waits for another command, such as an upgrade with its trial.
@@ -57,7 +57,9 @@ pub(crate) fn run(
     if let Some(missing) = prepared.configuration.spec.alerts.missing_textfile_dir() {
         output.progress(&missing);
     }
-    output.result(json!({ "changed": plan.step_count() }));
+    output.result(Reloaded {
+        changed: plan.step_count(),
+    });
 
     // `systemctl status` shows only the last lines of the journal.
     let mut text = format!("Reloaded: {} done.", pluralize(plan.step_count(), "step"));

@@ -13,6 +13,7 @@ use crate::host::prepare::{WhenMissing, configuration};
 use crate::host::{self, file_error};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::setup::observe::sandbox;
+use crate::setup::results::{RenderedFiles, ShownOrigins};
 
 #[derive(Debug, Args)]
 pub(crate) struct RenderArguments {
@@ -46,7 +47,9 @@ pub(crate) fn run(
         }
     }
     let Some(out) = &arguments.out else {
-        output.result(json!({ "values": configuration.origins.len() }));
+        output.result(ShownOrigins {
+            values: configuration.origins.len(),
+        });
         return Ok(Exit::Done);
     };
     let target = host::Target::Tree(global.root.clone().unwrap_or_else(|| "/".into()));
@@ -69,6 +72,9 @@ pub(crate) fn run(
             facts: json!({ "path": file.path, "access": file.access.to_string() }),
         });
     }
-    output.result(json!({ "files": desired.files.len(), "source": configuration.source.to_string() }));
+    output.result(RenderedFiles {
+        files: desired.files.len(),
+        source: configuration.source.to_string(),
+    });
     Ok(Exit::Done)
 }

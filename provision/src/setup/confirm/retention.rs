@@ -6,10 +6,8 @@ use crate::backup::commands::expired_backups;
 use crate::config::{ByteSize, Retention};
 use crate::host::prepare::PreparedTarget;
 use crate::host::space::DiskUsage;
-use crate::output::{Output, StepStatus};
-
-/// `provision deploy` passes on the events of this phase.
-pub(crate) const PHASE: &str = "retention";
+use crate::output::Output;
+use crate::setup::warning::WarningTopic;
 
 /// Compares the wanted settings with those in force on this host.
 pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
@@ -17,7 +15,7 @@ pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
         return;
     };
     let (old, new) = (&applied.spec.backup, &wanted.backup);
-    let warn = |text: String, facts| output.log(StepStatus::Warning, PHASE, &text, facts);
+    let warn = |text: String, facts| WarningTopic::Retention.warn(&text, facts, output);
 
     // A larger quota enlarges the server's share of the disk.
     if wanted.database_limit() > applied.spec.database_limit()

@@ -9,6 +9,7 @@ use crate::exit_code::Exit;
 use crate::output::{Output, StepLine, StepStatus};
 use crate::setup::execute::DISK_PHASE;
 use crate::setup::plan::{Conflict, ConflictFacts, FileDiff, Plan, Step};
+use crate::setup::results::HostPlan;
 
 /// The maximum number of changed lines to show per file. The limit is needed because an upgrade may rewrite a whole
 /// file of alert rules.
@@ -48,12 +49,7 @@ pub(crate) fn show(plan: &Plan, output: &Output, next: &ShellCommand) -> Exit {
     }
     show_conflicts(plan, output);
 
-    output.result(json!({
-        "in_sync": plan.is_empty(),
-        "steps": plan.step_count(),
-        "conflicts": plan.conflicts.len(),
-        "resumes": plan.resumes,
-    }));
+    output.result(HostPlan::of(plan));
     if plan.is_empty() {
         output.line("In sync: nothing to do.");
         return Exit::Done;

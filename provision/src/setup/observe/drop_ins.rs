@@ -8,11 +8,12 @@ use std::time::Duration;
 use provision_base::subprocess::SubprocessError;
 use serde_json::json;
 
-use super::unit_overrides::{DROP_IN_PHASE, Override};
+use super::unit_overrides::Override;
 use crate::config::{flag_of_variable, setting_of_flag};
 use crate::host::prepare::PreparedTarget;
 use crate::host::{DropInSetting, EtcdProcess, ServerTool, ToolError, server_drop_ins};
 use crate::paths::{CLUSTER_FILE, CONFIG_FILE, ENVIRONMENT_FILE, SERVER_BINARY};
+use crate::setup::warning::WarningTopic;
 
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -26,7 +27,7 @@ struct Variable {
 
 pub(super) fn ineffective(prepared: &PreparedTarget) -> Vec<Override> {
     let mut overrides = Vec::new();
-    let mut warn = |text: &str, facts| overrides.push(Override::new(DROP_IN_PHASE, text, facts));
+    let mut warn = |text: &str, facts| overrides.push(Override::new(WarningTopic::DropIn, text, facts));
     let settings = server_drop_ins(&prepared.facts.target);
     let ours: BTreeMap<_, _> = prepared
         .desired

@@ -5,12 +5,12 @@ use std::path::Path;
 
 use serde_json::json;
 
-use super::unit_overrides::DROP_IN_PHASE;
 use crate::config::{Origin, Profile, values_of};
 use crate::host::prepare::PreparedTarget;
 use crate::host::render::init_config;
-use crate::output::{Output, StepStatus};
+use crate::output::Output;
 use crate::paths::{BAKED_CONFIG, CONFIG_FILE, CONFIG_LAYERS};
+use crate::setup::warning::WarningTopic;
 
 pub(crate) struct OverriddenEdit<'a> {
     pub(crate) key: &'a str,
@@ -29,12 +29,7 @@ pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
         let text = format!(
             "{key} in {file} has no effect, because {overriding_file} overrides it; remove it from one of them"
         );
-        output.log(
-            StepStatus::Warning,
-            DROP_IN_PHASE,
-            &text,
-            json!({ "path": overriding_file, "setting": key }),
-        );
+        WarningTopic::DropIn.warn(&text, json!({ "path": overriding_file, "setting": key }), output);
     }
 
     // Names such as `50-site.toml.orig` are meant to be ignored.
@@ -46,7 +41,7 @@ pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
         if !name.starts_with('.') && !name.contains(".toml") {
             let path = format!("{CONFIG_LAYERS}/{name}");
             let text = format!("{path} has no effect, because its name does not end with .toml");
-            output.log(StepStatus::Warning, DROP_IN_PHASE, &text, json!({ "path": path }));
+            WarningTopic::DropIn.warn(&text, json!({ "path": path }), output);
         }
     }
 }

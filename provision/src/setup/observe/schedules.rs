@@ -11,21 +11,14 @@ use crate::host::Entry;
 use crate::host::os_update::window::next_start;
 use crate::host::prepare::PreparedTarget;
 use crate::host::render::jobs::jobs;
-use crate::output::{Output, StepStatus};
+use crate::output::Output;
 use crate::setup::plan::{Conflict, ConflictKind};
-
-/// `provision deploy` passes on the events of this phase.
-pub(crate) const PHASE: &str = "schedule";
+use crate::setup::warning::WarningTopic;
 
 /// Warns if another setting skips scheduled runs.
 pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
     if let Some(text) = prepared.configuration.spec.defrag.schedule_conflict() {
-        output.log(
-            StepStatus::Warning,
-            PHASE,
-            &text,
-            json!({ "setting": "defrag.min_interval" }),
-        );
+        WarningTopic::Schedule.warn(&text, json!({ "setting": "defrag.min_interval" }), output);
     }
 }
 

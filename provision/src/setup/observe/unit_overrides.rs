@@ -9,9 +9,10 @@ use crate::host::facts::unit_name;
 use crate::host::prepare::PreparedTarget;
 use crate::host::render::jobs::{Job, jobs};
 use crate::host::unit_drop_ins;
-use crate::output::{Output, StepStatus};
+use crate::output::Output;
 use crate::paths::SERVER_UNIT;
 use crate::setup::plan::disabled_by_operator;
+use crate::setup::warning::WarningTopic;
 
 /// The directives of the server's unit, each with the setting that gives its value.
 const SERVER_DIRECTIVES: [(&str, &str); 4] = [
@@ -21,22 +22,18 @@ const SERVER_DIRECTIVES: [(&str, &str); 4] = [
     ("OOMScoreAdjust", "resources.oom_score_adjust"),
 ];
 
-/// `provision deploy` passes on the events of these phases.
-pub(crate) const DISABLED_PHASE: &str = "disabled";
-pub(crate) const DROP_IN_PHASE: &str = "drop-in";
-
 /// Something outside the configuration that changes a setting, or seems to. It has no values, which may be secrets.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Override {
-    pub(crate) phase: String,
+    pub(crate) phase: WarningTopic,
     pub(crate) text: String,
     pub(crate) facts: Value,
 }
 
 impl Override {
-    pub(super) fn new(phase: &str, text: &str, facts: Value) -> Override {
+    pub(super) fn new(phase: WarningTopic, text: &str, facts: Value) -> Override {
         Override {
-            phase: phase.to_owned(),
+            phase,
             text: text.to_owned(),
             facts,
         }
@@ -55,7 +52,7 @@ pub(crate) fn directives_with_settings(spec: &Spec) -> Vec<(String, &'static str
 
 pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
     for Override { phase, text, facts } in find(prepared) {
-        output.log(StepStatus::Warning, &phase, &text, facts);
+        phase.warn(&text, facts, output);
     }
 }
 
@@ -63,7 +60,7 @@ pub(crate) fn find(prepared: &PreparedTarget) -> Vec<Override> {
     let jobs = jobs(&prepared.configuration.spec);
     let mut overrides = super::drop_ins::ineffective(prepared);
 
-    // The events have no key `unit`, which `deploy` takes for a step.
+    // The events have no key `unit`, which `deploy` up to release 0.4.0 takes for a step.
     for unit in disabled_by_operator(&prepared.desired, &prepared.facts) {
         let setting = jobs.iter().find(|job| job.unit == unit).and_then(|job| job.switch);
         let record = setting.map(|key| format!("To confirm that, turn off {key} in the configuration. "));
@@ -72,7 +69,7 @@ pub(crate) fn find(prepared: &PreparedTarget) -> Vec<Override> {
             record.unwrap_or_default()
         );
         overrides.push(Override::new(
-            DISABLED_PHASE,
+            WarningTopic::Disabled,
             &text,
             json!({ "disabled": unit, "setting": setting }),
         ));
@@ -95,7 +92,7 @@ pub(crate) fn find(prepared: &PreparedTarget) -> Vec<Override> {
                 "{directive} in {file} overrides the configuration; remove it there, and set {setting} instead"
             );
             overrides.push(Override::new(
-                DROP_IN_PHASE,
+                WarningTopic::DropIn,
                 &text,
                 json!({ "path": file, "setting": setting }),
             ));

@@ -58,7 +58,7 @@ pub(crate) enum ConflictKind {
     NeverFires { section: &'static str, schedule: String },
 }
 
-/// The keys of a conflict in the JSON output, which `provision deploy` reads.
+/// The keys of a conflict in the JSON output, which `provision deploy` up to release 0.4.0 reads.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ConflictFacts {
     pub(crate) path: String,

@@ -120,7 +120,7 @@ impl Phase {
     }
 }
 
-/// The keys of a step on a unit in the JSON output, which `provision deploy` reads.
+/// The keys of a step on a unit in the JSON output, which `provision deploy` up to release 0.4.0 reads.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct UnitStepFacts {
     pub(crate) action: UnitAction,
@@ -163,7 +163,7 @@ impl Step {
             }
             Step::RemoveFile { path } => json!({"action": "remove-file", "path": path}),
             Step::RequestStore { data_dir } => json!({"action": "create-store", "path": data_dir}),
-            // Without the key `unit`, for which earlier releases of `deploy` know only the actions of systemctl.
+            // Without the key `unit`, for which `deploy` up to release 0.4.0 knows only the actions of systemctl.
             Step::ReloadServer => json!({"action": "reload-server"}),
             Step::ResetTimer { timer } => json!({"action": "reset-timer", "timer": timer}),
             Step::ReloadManager => json!({"action": "daemon-reload"}),

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::HostStatus;
 use crate::client::MemberHealth;
 use crate::config::ByteSize;
+use crate::diagnosis::DiagnosisJson;
 use crate::diagnosis::observation::{Conditions, Observed, Response, Unit};
 use crate::diagnosis::{Observation, State};
 use crate::host::maintenance::describe_last_reclaim;
@@ -29,7 +30,7 @@ pub(in crate::status) struct StatusResult<'a> {
     cluster_healthy: bool,
     archive_healthy: bool,
     slow_disks: Vec<String>,
-    diagnosis: Value,
+    diagnosis: DiagnosisJson,
     observation: &'a Observation,
 }
 
@@ -202,7 +203,7 @@ impl Rows<'_> {
             None => {}
         }
         for found in &extended.overrides {
-            self.add(false, &found.phase, &found.text, found.facts.clone());
+            self.add(false, found.phase.phase(), &found.text, found.facts.clone());
         }
         if let Some((text, hints)) = &extended.missing_store {
             self.add(false, "data", text, json!({ "hints": hints }));

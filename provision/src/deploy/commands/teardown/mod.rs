@@ -19,6 +19,7 @@ use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::{ClusterMember, Host, observe};
 use crate::deploy::plan::refuse_foreign;
 use crate::deploy::remote::{Format, Script, UNINSTALLER};
+use crate::deploy::results::Teardown;
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
 
@@ -116,7 +117,11 @@ pub(crate) fn run(request: &TeardownArguments, output: &Output) -> Result<Exit, 
     }
     CommandError::collect(hosts.iter().map(|host| clean_up(&context, host))).map_err(unfinished)?;
 
-    output.result(json!({ "stopped": hosts.len(), "backed_up": !saving.is_empty(), "not_stopped": left_out }));
+    output.result(Teardown {
+        stopped: hosts.len(),
+        backed_up: !saving.is_empty(),
+        not_stopped: left_out.clone(),
+    });
     if !left_out.is_empty() {
         let text = format!(
             "{} could not be stopped. A host that is unreachable or not in the file keeps its units, data and secrets",

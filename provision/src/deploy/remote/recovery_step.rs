@@ -1,6 +1,7 @@
-//! The requests and results between the operator's machine and a host, which may run different releases.
+//! The requests with which a recovery works on a host, which may run another release.
 
 use clap::ValueEnum;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::config::StoragePrefix;
@@ -40,7 +41,7 @@ pub(crate) enum RecoveryStep {
 }
 
 impl RecoveryStep {
-    pub(super) fn reads_data(self) -> bool {
+    pub(crate) fn reads_data(self) -> bool {
         !matches!(
             self,
             Self::Probe | Self::Check | Self::WatchArchive | Self::Stop | Self::DiscardAhead | Self::KeepNewStore
@@ -48,7 +49,7 @@ impl RecoveryStep {
     }
 
     /// What a host does while it runs the command line `words`.
-    pub(super) fn progress_text(words: &[String]) -> &'static str {
+    pub(crate) fn progress_text(words: &[String]) -> &'static str {
         match words.get(1).and_then(|name| Self::from_str(name, false).ok()) {
             Some(Self::Probe | Self::Check) => "probing the other members",
             Some(Self::WatchArchive) => "waiting to see whether the log archive still grows",
@@ -73,11 +74,11 @@ impl RecoveryStep {
 }
 
 /// The result of `recover-quorum --look` on a host.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct SurvivorState {
-    pub(super) term: u64,
-    pub(super) applied: u64,
+    pub(crate) term: u64,
+    pub(crate) applied: u64,
     pub(crate) revision: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) keys: Option<u64>,
+    pub(crate) keys: Option<u64>,
 }
