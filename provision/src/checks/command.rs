@@ -6,13 +6,13 @@ use clap::{Args, ValueEnum};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::checks;
 use crate::checks::preflight::{CheckOptions, FixMode, findings_and_fixes, has_failed, other_members, show_fix};
+use crate::checks::{self, change};
 use crate::command::CommandError;
-use crate::config::{HttpUrl, Profile, SkippedCheck};
+use crate::config::{HttpUrl, Profile, SkippedCheck, Spec};
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::{WhenMissing, configuration, lock_host};
+use crate::host::arguments::{ConfigVersion, GlobalArguments};
+use crate::host::prepare::{WhenMissing, applied_configuration, configuration, lock_host};
 use crate::output::{Output, StepStatus};
 
 #[derive(Debug, Args)]
@@ -96,6 +96,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &CheckArguments, output: 
             configuration.source
         ));
     }
+    let names_members = !arguments.peers.is_empty() || arguments.discovery_srv.is_some();
     let mut others = other_members(&spec);
     others.peers.extend(arguments.peers.iter().cloned());
     others.srv_domain = arguments.discovery_srv.clone().or(others.srv_domain);
@@ -114,6 +115,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &CheckArguments, output: 
         fix,
         without_disk_probes: arguments.settings_only,
         without_report: arguments.settings_only,
+        without_surroundings: arguments.settings_only && !names_members && !needs_surroundings(&spec),
     };
     let (findings, fixes) = findings_and_fixes(&spec, &options, output)?;
     let failed = has_failed(&findings);
@@ -128,6 +130,14 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &CheckArguments, output: 
         (false, FixMode::Plan) if !fixes.is_empty() => Exit::ChangesPending,
         (false, _) => Exit::Done,
     })
+}
+
+/// Without the applied settings, it is unknown what changes.
+fn needs_surroundings(wanted: &Spec) -> bool {
+    match applied_configuration(&GlobalArguments::for_this_host(ConfigVersion::Applied)) {
+        Ok(Some(applied)) => change::needs_surroundings(&applied.spec, wanted),
+        Ok(None) | Err(_) => true,
+    }
 }
 
 fn undo(global: &GlobalArguments, is_plan: bool, output: &Output) -> Result<Exit, CommandError> {

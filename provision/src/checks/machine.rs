@@ -32,7 +32,7 @@ pub(crate) struct Machine {
     pub(crate) is_physical: bool,
     /// The memory limit of the cgroup, if there is one.
     pub(crate) memory_limit: Option<ByteSize>,
-    /// The state of systemd's time service.
+    /// The state of systemd's time service. It is measured with the clock.
     pub(crate) time_service: Option<TimeService>,
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn machine(proc: &Path, sys: &Path) -> Machine {
         memory_limit: read(sys.join("fs/cgroup/memory.max"))
             .or_else(|| read(sys.join("fs/cgroup/memory/memory.limit_in_bytes")))
             .and_then(|text| memory_limit(&text)),
-        time_service: time_service(),
+        time_service: None,
     }
 }
 
@@ -111,7 +111,7 @@ fn virtualization(hypervisor: &str) -> Option<Virtualization> {
     })
 }
 
-fn time_service() -> Option<TimeService> {
+pub(super) fn time_service() -> Option<TimeService> {
     // The query below has to start a service.
     if Path::new("/run/chrony/chronyd.pid").exists() {
         return Some(TimeService {

@@ -11,7 +11,7 @@ use super::data::{DataState, data_state};
 use super::firewall::{Firewall, firewall};
 use super::fsync::{FsyncRound, probe, probe_commits};
 use super::load::{MemberLoad, load};
-use super::machine::{Machine, Virtualization, machine};
+use super::machine::{Machine, Virtualization, machine, time_service};
 use super::peers::{PeerLink, peers};
 use super::ports::{Port, PortUse, ports};
 use super::preflight::CheckOptions;
@@ -96,31 +96,35 @@ pub(crate) fn measure(spec: &Spec, options: &CheckOptions, mut progress: impl Fn
         let commits = probe_commits(spec.data_dir.as_path()).map_err(MeasureError::from);
         (fsync_rounds, commits)
     };
-    if !others.peers.is_empty() {
-        progress("measuring the network to the other members");
-    }
-    let members: Vec<_> = others.peers.iter().map(|url| peer_address(spec, url.clone())).collect();
-    let peers = peers(&members);
-    progress("checking the remaining settings");
     let ports = ports(&listen_ports(spec), proc);
-    Measurements {
+    let mut measured = Measurements {
         fsync_rounds,
         commits,
         baseline: baseline(&baseline_file()),
-        clock: clock_sync(),
-        load: own_server_load(spec, ports.as_deref(), proc),
         ports,
         firewall: firewall(spec),
-        peers,
-        names: resolve_names(spec, &others.peers),
         own_addresses: own_addresses(),
         host_name: host_name(),
         certificates: spec.tls.is_on().then(|| certificates(spec)),
         srv: others.srv_domain.as_deref().map(srv_targets),
-        updates: security_updates(),
-        reboot_reason: reboot_reason::find(),
+        names: resolve_names(spec, &others.peers),
         ..measure_machine(spec)
+    };
+    if options.without_surroundings {
+        return measured;
     }
+
+    if !others.peers.is_empty() {
+        progress("measuring the network to the other members");
+    }
+    let members: Vec<_> = others.peers.iter().map(|url| peer_address(spec, url.clone())).collect();
+    measured.peers = peers(&members);
+    progress("checking the remaining settings");
+    measure_clock(&mut measured);
+    measured.load = own_server_load(spec, measured.ports.as_deref(), proc);
+    measured.updates = security_updates();
+    measured.reboot_reason = reboot_reason::find();
+    measured
 }
 
 /// Reads only the sizes and kernel settings of the machine and its disks, which needs no probe and no network.
@@ -185,7 +189,13 @@ pub(crate) fn measure_again(spec: &Spec, measured: &mut Measurements) {
     measured.wal_storage = storage_of(spec, spec.wal_path());
     measured.data_storage = data_storage(spec);
     measured.machine = machine(Path::new("/proc"), Path::new("/sys"));
+    measure_clock(measured);
+}
+
+/// Without chrony, systemd has to start a service for this.
+fn measure_clock(measured: &mut Measurements) {
     measured.clock = clock_sync();
+    measured.machine.time_service = time_service();
 }
 
 fn storage_of(spec: &Spec, dir: &AbsolutePath) -> Result<PathStorage, MeasureError> {

@@ -4,6 +4,7 @@
 mod addresses;
 mod baseline;
 mod certificates;
+mod change;
 pub(crate) mod command;
 mod data;
 pub(crate) mod evaluate;

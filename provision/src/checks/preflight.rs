@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
 
+use super::change::SURROUNDINGS;
 use crate::checks::{self, BaselineChoice, Finding, Fix, OtherMembers, Verdict};
 use crate::client::listed_by_dns;
 use crate::command::{CommandError, Failure};
@@ -23,6 +24,8 @@ pub(crate) struct CheckOptions {
     pub(crate) without_disk_probes: bool,
     /// Keeps the last report, whose findings about the disk a check of settings would hide.
     pub(crate) without_report: bool,
+    /// Neither measures nor reports the checks of the [`SURROUNDINGS`].
+    pub(crate) without_surroundings: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -113,6 +116,9 @@ pub(crate) fn findings_and_fixes(
     let mut measured = checks::measure(spec, options, |what| bar.message(what));
     bar.clear();
     let mut findings = checks::evaluate(spec, &measured);
+    if options.without_surroundings {
+        findings.retain(|finding| !SURROUNDINGS.contains(&finding.id));
+    }
     let fixes = checks::fixes(spec, &measured, &findings);
     if options.fix != FixMode::No {
         run_fixes(&fixes, options.fix, output)?;

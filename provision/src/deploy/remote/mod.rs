@@ -247,10 +247,10 @@ impl Remote {
 
     /// Reads one of the records that `deploy` keeps on a host.
     pub(crate) fn read_record<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, CommandError> {
-        let text = self.run(&Script::ReadFile(path))?;
-        if text.is_empty() && self.run(&Script::HashFile(path))?.is_empty() {
+        let output = self.run(&Script::ReadIfPresent(path))?;
+        let Some(text) = output.strip_prefix('\n') else {
             return Ok(None);
-        }
+        };
         let on_host = |error| CommandError::from(error).context(self.name()).with_progress_note();
         state_file::parse(path.as_ref(), text.as_bytes())
             .map(Some)

@@ -62,6 +62,8 @@ pub(crate) enum Script<'a> {
     },
     /// Prints nothing if the file is missing.
     ReadFile(&'a str),
+    /// Prints an empty line and the content, or nothing if the file is missing.
+    ReadIfPresent(&'a str),
     /// Prints the path and the content of each configuration file in the directory, each followed by a NUL byte.
     ReadLayers(&'a str),
     /// Prints the SHA-256 and further text, or nothing if the file is missing.
@@ -118,6 +120,7 @@ impl<'a> Script<'a> {
             Script::FindDir(path) => Call::script(r#"if [ -d "$1" ]; then echo "$1"; fi"#, [path]),
             Script::CreateDir { path, mode } => Call::program(["mkdir", "-p", "-m", mode, path]),
             Script::ReadFile(path) => Call::script(READ_FILE, ["cat", path]),
+            Script::ReadIfPresent(path) => Call::script(r#"if [ -f "$1" ]; then echo && cat <"$1"; fi"#, [path]),
             Script::ReadLayers(dir) => Call::script(READ_LAYERS, [dir]),
             Script::HashFile(path) => Call::script(READ_FILE, ["sha256sum", path]),
             Script::WriteFile {
