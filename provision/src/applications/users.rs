@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::client::access::{AccessChange, AccessState, Grant, MANAGED_ROLE_PREFIX, ROOT};
@@ -9,7 +10,7 @@ use crate::command::{CommandError, Hint, shell_command};
 use crate::config::ClientEntry;
 
 /// The user of a client.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct ManagedUser {
     pub(super) name: String,
     grants: BTreeSet<Grant>,

@@ -7,6 +7,7 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -35,11 +36,11 @@ const NO_RETENTION: Retention = Retention {
 };
 
 /// The last removal of backups that the retention would have kept. A backup that displaces none deletes the record.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Displacement {
     pub(crate) dir: String,
     pub(crate) names: Vec<String>,
-    /// The path of the [`FutileRemoval`], while there is one.
+    /// The path of the `FutileRemoval`, while there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) marker: Option<String>,
 }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use dialer::Connector;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, DefragmentRequest, SnapshotRequest, StatusRequest, alarm_request};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tonic::transport::{Channel, Endpoint};
 
@@ -27,7 +28,7 @@ pub(crate) use log::LogPosition;
 /// all.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for read-only calls; the server responds from memory.
-pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection to one member.
 #[derive(Debug)]
@@ -42,10 +43,12 @@ pub(crate) struct MemberClient {
 }
 
 /// The status that a member reports.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct MemberStatus {
     pub(crate) version: String,
+    #[schemars(with = "String")]
     pub(crate) cluster_id: ClusterId,
+    #[schemars(with = "String")]
     pub(crate) member_id: MemberId,
     pub(crate) revision: i64,
     /// Size of the database file.
@@ -55,6 +58,7 @@ pub(crate) struct MemberStatus {
     /// The storage quota; absent if the member does not report it (etcd before 3.6).
     pub(crate) quota: Option<ByteSize>,
     /// The leader's ID; absent if there is no leader.
+    #[schemars(with = "Option<String>")]
     pub(crate) leader_id: Option<MemberId>,
     pub(crate) is_learner: bool,
     pub(crate) term: u64,

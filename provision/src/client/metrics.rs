@@ -3,6 +3,7 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::MemberAddress;
@@ -21,7 +22,7 @@ pub(crate) struct SlowDisk {
 }
 
 /// A decrease of a database's size.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Reclaim {
     pub(crate) unix_seconds: u64,
     pub(crate) bytes: u64,
@@ -30,7 +31,7 @@ pub(crate) struct Reclaim {
 }
 
 /// A server's record of the space that it last reclaimed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum ReclaimRecord {
     Last(Reclaim),

@@ -31,7 +31,9 @@ pub(crate) use gather::{
     MEMBER_TIMEOUT, ReachError, ReachedMember, advertised_client_urls, client_urls, inspect_cluster,
     inspect_cluster_without, reach_member, reach_member_through,
 };
-pub(crate) use grpc::{Alarm, KeyHash, LogPosition, MemberClient, MemberError, MemberStatus, access, usage};
+pub(crate) use grpc::{
+    Alarm, KeyHash, LogPosition, MemberClient, MemberError, MemberStatus, READ_TIMEOUT, access, usage,
+};
 pub(crate) use health::{OUT_OF_SPACE, health, is_holdfast, runs_holdfast};
 pub(crate) use lock::{
     AcquireResult, ClusterLock, LockError, LockHolder, LockLoss, REBOOT_TTL, acquire_lock, acquire_lock_unless_full,

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::http_get::{HttpGetError, http_get};
@@ -19,9 +20,10 @@ const NOT_A_MEMBER: &str = "the server there is neither holdfast nor etcd";
 const CLUSTER_ID: &str = "X-Etcd-Cluster-Id";
 
 /// A member, as listed by the cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct PeerMember {
     #[serde(with = "etcd_types::as_number")]
+    #[schemars(with = "u64")]
     pub(crate) id: MemberId,
     /// The member's name. Empty if the member was added to a running cluster and has not started yet.
     #[serde(default)]

@@ -3,12 +3,13 @@
 use std::fmt;
 
 use proto::holdfastpb::{BudgetUsage, ConditionsResponse};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Alarm, MemberStatus};
 
 /// A limit that refuses writes. A prefix is escaped as ASCII. The guard's empty prefix stands for all keys.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "limit", rename_all = "snake_case")]
 pub(crate) enum WriteRefusal {
     NoSpace,

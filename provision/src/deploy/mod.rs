@@ -36,6 +36,7 @@ pub(crate) use file::{ClusterFile, HostEntry};
 pub(crate) use remote::{LONG_LIMIT, SHORT_LIMIT};
 
 provision_base::command_results! {
+    observe::HostState => ["inspect"],
     results::DeploymentPlan => ["deploy"],
     results::DeployedCluster => ["deploy", "recover", "recover-quorum"],
     results::Teardown => ["teardown"],

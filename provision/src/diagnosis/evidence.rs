@@ -41,7 +41,7 @@ pub(crate) struct JudgedClaim {
 }
 
 /// What only `status` gathers, because it adds entries to the log.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Evidence {
     /// Whether an entry that was proposed through this host's member has been committed and applied.
     pub(crate) commit: Verdict,
@@ -61,7 +61,7 @@ pub(crate) struct Evidence {
     pub(crate) other_store: Option<Observed<Option<Ahead>>>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Access {
     pub(crate) state: AccessState,
     /// The names in the certificates that have connected.
@@ -76,14 +76,14 @@ pub(crate) struct Access {
     pub(crate) endpoint_error: Option<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct DeniedPath {
     pub(crate) path: String,
     pub(crate) fix: AccessFix,
 }
 
 /// What must change so that the server can use a file or a directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum AccessFix {
     Owner,

@@ -15,6 +15,6 @@ mod situation;
 pub(crate) mod tests;
 
 pub(crate) use finding::{Diagnosis, DiagnosisJson, Finding, Remedy, State};
-pub(crate) use gather::{Observer, Scope};
+pub(crate) use gather::{ObservedPeer, Observer, Scope, observe_peer};
 pub(crate) use observation::{BackupAge, Condition, MemberState, Observation, Peer};
 pub(crate) use situation::{Deployed, Member, Situation};

@@ -7,34 +7,36 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use provision_base::image_release::ImageRelease;
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::evidence::{DeniedPath, Evidence};
-use crate::backup::Displacement;
 use crate::backup::ahead::Ahead;
+use crate::backup::{Displacement, LastDrill};
 use crate::client::net::NoResponse;
 use crate::client::{MemberHealth, MemberStatus, PeerMember, ReclaimRecord, WriteRefusal};
 use crate::command::Hint;
 use crate::config::{ByteSize, ClusterId, MemberId};
 use crate::host::data_origin::MissingFileSystem;
-use crate::host::maintenance::LastDefrag;
+use crate::host::maintenance::{LastDefrag, RunHistory};
 use crate::host::systemd::UnitReport;
 use crate::membership::repair::LastRepair;
 use crate::paths::SERVER_UNIT;
-use crate::pki::LostCa;
+use crate::pki::{LostCa, expiry};
 use crate::setup::observe::unit_overrides::Override;
 
 /// A part of the report, or what is wrong with it. That text travels to other machines, and needs no kind and no hints,
 /// because the rules choose the exit code and the remedy.
 pub(crate) type Observed<T> = Result<T, String>;
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Observation {
     pub(crate) condition: Condition,
     /// Whether the host has ever had a serving member.
     pub(crate) has_served: bool,
     /// The cluster of its data.
+    #[schemars(with = "Option<String>")]
     pub(crate) cluster: Option<ClusterId>,
     /// Its member, if that has a leader.
     pub(crate) member: Option<MemberState>,
@@ -86,9 +88,29 @@ pub(crate) struct Observation {
     /// The stored writes that its serving member lacks, unless the operator has given them up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ahead: Option<Ahead>,
+    #[serde(skip)]
+    pub(crate) local: Local,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// The parts of the report that no rule reads, and that are not sent. Commands on the host itself use them.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Local {
+    /// The members as a quorum has confirmed them. Empty without one, and outside [`Scope::BeforeChange`](super::Scope).
+    pub(crate) members: Vec<PeerMember>,
+    /// The files of `alerts.certificates`.
+    pub(crate) monitored_files: Vec<MonitoredFile>,
+    pub(crate) backup_runs: Option<Observed<RunHistory>>,
+    pub(crate) last_drill: Option<Observed<LastDrill>>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct MonitoredFile {
+    pub(crate) role: String,
+    pub(crate) path: String,
+    pub(crate) first_to_expire: Observed<expiry::Validity>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Condition {
     /// The member is part of a quorum.
@@ -108,7 +130,7 @@ pub(crate) enum Condition {
     Unknown(String),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum FirstBoot {
     Running,
@@ -116,9 +138,11 @@ pub(crate) enum FirstBoot {
     SeedRefused(String),
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct MemberState {
+    #[schemars(with = "String")]
     pub(crate) id: MemberId,
+    #[schemars(with = "String")]
     pub(crate) cluster_id: ClusterId,
     pub(crate) is_leader: bool,
     pub(crate) database_bytes: u64,
@@ -127,18 +151,19 @@ pub(crate) struct MemberState {
 }
 
 /// The member of another host.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Peer {
     pub(crate) name: String,
     pub(crate) url: String,
     pub(crate) condition: Condition,
+    #[schemars(with = "Option<String>")]
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) revision: Option<u64>,
     pub(crate) probe: Option<Probe>,
 }
 
 /// The results of the requests to one member.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Probe {
     /// Its entry in the cluster's list of members.
     pub(crate) listed: Option<PeerMember>,
@@ -150,7 +175,7 @@ pub(crate) struct Probe {
 }
 
 /// What a member reports on its client port.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Response {
     pub(crate) url: String,
     pub(crate) status: MemberStatus,
@@ -166,7 +191,7 @@ pub(crate) struct Response {
 }
 
 /// What only Holdfast's server reports. The fields mean the same as those of `ConditionsResponse`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Conditions {
     /// Why they are unknown.
@@ -183,7 +208,7 @@ pub(crate) struct Conditions {
     pub(crate) clients: Vec<(String, Validity)>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct FillingPrefix {
     pub(crate) prefix: String,
     pub(crate) is_history: bool,
@@ -193,7 +218,7 @@ pub(crate) struct FillingPrefix {
     pub(crate) seconds_left: Option<u64>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Budget {
     pub(crate) prefix: String,
     pub(crate) bytes: u64,
@@ -201,7 +226,7 @@ pub(crate) struct Budget {
 }
 
 /// The settings of the host on which the rules depend.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Settings {
     pub(crate) data_dir: String,
@@ -216,7 +241,7 @@ pub(crate) struct Settings {
     pub(crate) open_listener: Option<String>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Unit {
     /// Whether it should be enabled and active.
     pub(crate) is_wanted: bool,
@@ -226,7 +251,7 @@ pub(crate) struct Unit {
 }
 
 /// What may keep the server from serving.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Obstacles {
     /// One of the server's ports, and the other process that listens on it.
@@ -250,7 +275,7 @@ pub(crate) struct Obstacles {
     pub(crate) file_system_error: Option<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Disk {
     pub(crate) dir: String,
     #[serde(default)]
@@ -270,7 +295,7 @@ pub(crate) struct Disk {
 }
 
 /// A certificate file of the host.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Certificate {
     pub(crate) role: String,
     pub(crate) path: String,
@@ -284,14 +309,14 @@ pub(crate) struct Certificate {
 }
 
 /// In Unix seconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Validity {
     pub(crate) not_before: i64,
     pub(crate) not_after: i64,
 }
 
 /// How a certificate is replaced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Renewal {
     Operator,
@@ -302,7 +327,7 @@ pub(crate) enum Renewal {
     Rotation,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Backups {
     pub(crate) count: usize,
     /// The error says why the backups cannot be listed.
@@ -316,7 +341,7 @@ pub(crate) struct Backups {
     pub(crate) set_aside: Vec<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Backup {
     pub(crate) unix_seconds: u64,
     pub(crate) size: ByteSize,
@@ -324,8 +349,8 @@ pub(crate) struct Backup {
     pub(crate) is_verified: bool,
 }
 
-/// The parts that take longer to gather. Each is empty if it is outside the [`Scope`](super::Scope), or not configured.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// The parts that take longer to gather. Each is empty if it is outside the `Scope`, or not configured.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Extended {
     pub(crate) server_version: Option<String>,
@@ -349,7 +374,7 @@ pub(crate) struct Extended {
 }
 
 /// The differences between the host and its configuration.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Drift {
     /// The number of steps that `provision apply` would execute.
     pub(crate) steps: usize,
@@ -368,7 +393,7 @@ pub(crate) struct Drift {
     pub(crate) cure: Option<Cure>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Cure {
     Apply,
@@ -376,7 +401,7 @@ pub(crate) enum Cure {
     Overwrite,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct InvalidConfiguration {
     pub(crate) error: String,
     /// That of `provision plan`.
@@ -384,7 +409,7 @@ pub(crate) struct InvalidConfiguration {
 }
 
 /// The newest backup of a host. A greater value is better.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum BackupAge {
     Missing,
@@ -421,6 +446,20 @@ impl Observation {
         let mut probes: Vec<_> = own.chain(others).collect();
         probes.sort_by_key(|(name, _)| *name);
         probes
+    }
+
+    /// The health of a member of this host's cluster. Another member may have taken over its address, and a member keeps
+    /// its ID when it is restored into another cluster.
+    pub(crate) fn health_of(&self, member: &PeerMember) -> MemberHealth {
+        let is_member = |Response { status, .. }: &Response| {
+            (status.member_id, Some(status.cluster_id)) == (member.id, self.cluster)
+        };
+        let of_peers = self.peers.iter().filter_map(|peer| peer.probe.as_ref());
+        let mut probes = self.probe.iter().chain(of_peers);
+        match probes.find(|probe| probe.client.as_ref().is_ok_and(is_member)) {
+            Some(probe) => probe.health(),
+            None => MemberHealth::Unreachable(format!("{} does not respond", member.label())),
+        }
     }
 
     pub(crate) fn units(&self) -> impl Iterator<Item = &Unit> {

@@ -8,6 +8,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use nix::sys::statvfs::statvfs;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::MemberDirs;
@@ -29,7 +30,7 @@ const UDEV_DATA: &str = "/run/udev/data";
 const KINDS_WITH_STABLE_ID: [&str; 5] = ["ext2", "ext3", "ext4", "btrfs", "zfs"];
 
 /// Where a directory is stored.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Location {
     /// The directory as it is configured, and without symbolic links.
@@ -50,13 +51,13 @@ pub(crate) struct Location {
 }
 
 /// A file system that had data of the member, and is not mounted at that directory, which is empty.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct MissingFileSystem {
     pub(crate) location: Location,
     pub(crate) attachment: Attachment,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Attachment {
     MountedAt(PathBuf),

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use majority::{Verdict, Vote};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::client::hash_votes::{Witness, collect_votes};
@@ -20,11 +21,12 @@ const PAUSE_SECONDS: u64 = 24 * 3600;
 const HASH_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Times are in seconds since 1970.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct LastRepair {
     pub(crate) damage: String,
     /// The damaged member.
     #[serde(with = "etcd_types::as_number")]
+    #[schemars(with = "u64")]
     pub(crate) member_id: MemberId,
     pub(crate) started: u64,
     /// Whether the repair itself has removed the damaged member. Recorded afterwards, so never true for an operator's removal.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{CertDir, PkiError};
@@ -9,7 +10,7 @@ use crate::host::state_file;
 
 const FILE: &str = "applications.json";
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Applications {
     /// For each common name, the validity of its certificates in seconds.
     pub(crate) validities: BTreeMap<String, u64>,

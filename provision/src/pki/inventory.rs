@@ -1,5 +1,6 @@
 //! A summary of a host's certificates without secrets, from which `provision deploy` tells which hosts need new ones.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::client::SignerRecord;
@@ -10,7 +11,7 @@ use super::{
 use crate::config::{LeafRole, Spec, TlsMode};
 
 /// Certificates are identified by their SHA-256.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct PkiInventory {
     /// The trusted CAs.
     pub(crate) trusted: Vec<String>,

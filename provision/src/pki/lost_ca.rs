@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::CertDir;
@@ -12,7 +13,7 @@ use crate::host::render::PKI_UNIT;
 use crate::paths;
 
 /// The newest CA that the cluster had at the time of a backup.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct RecordedCa {
     pub(crate) fingerprint: String,
     /// In Unix seconds.
@@ -23,7 +24,7 @@ pub(crate) struct RecordedCa {
 pub(crate) type ReadRecordedCa = fn(&Spec) -> Option<RecordedCa>;
 
 /// The CA of a single host that has served clients with it, and no longer has its key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct LostCa {
     /// `cluster.token`
     pub(crate) cluster: String,

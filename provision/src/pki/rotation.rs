@@ -40,7 +40,7 @@ pub(crate) enum RotationPhase {
 }
 
 /// A rotation in progress.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Rotation {
     pub(crate) phase: RotationPhase,
     /// SHA-256 of both CA certificates. `old` is empty if the key of that CA is lost.

@@ -3,3 +3,16 @@
 pub(crate) mod commands;
 pub(crate) mod metrics;
 mod render;
+mod results;
+
+provision_base::command_results! {
+    results::StatusResult => ["status"],
+    results::StatusWithoutConfiguration => ["status"],
+    results::ClusterStatusResult => ["status"],
+    results::MemberCounts => ["members"],
+    results::GreetingResult => ["greet"],
+    results::SavedReport => ["report"],
+    results::PrintedReport => ["report"],
+    results::SavedMetrics => ["metrics"],
+    results::PrintedMetrics => ["metrics"],
+}

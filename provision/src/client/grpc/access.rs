@@ -10,6 +10,7 @@ use proto::etcdserverpb::{
     AuthRoleListRequest, AuthRoleRevokePermissionRequest, AuthStatusRequest, AuthUserAddRequest, AuthUserDeleteRequest,
     AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{MemberClient, MemberError};
@@ -20,7 +21,7 @@ pub(crate) const ROOT: &str = "root";
 /// restored together with the user.
 pub(crate) const MANAGED_ROLE_PREFIX: &str = "provision:";
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct AccessState {
     pub(crate) is_enabled: bool,
     /// All users. Only root and the managed users have their roles here.
@@ -30,11 +31,11 @@ pub(crate) struct AccessState {
 }
 
 /// A permission for a range of keys.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Grant {
     key: Vec<u8>,
     end: Vec<u8>,
-    /// A [`permission::Type`].
+    /// A `permission::Type`.
     kind: i32,
 }
 

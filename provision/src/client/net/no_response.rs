@@ -5,18 +5,19 @@ use std::fmt;
 use std::io::ErrorKind;
 
 use dialer::{ConnectError, Stage};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::HttpError;
 use super::http::find_cause;
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct NoResponse {
     pub(crate) reason: Reason,
     pub(crate) message: String,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Reason {
     /// Nothing listens on the port, or a firewall rejects the connection.

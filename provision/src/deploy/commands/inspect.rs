@@ -3,19 +3,16 @@
 use std::path::Path;
 use std::time::Duration;
 
-use serde_json::json;
-
 use crate::adoption;
 use crate::backup::newest::Survey;
 use crate::checks::has_data;
 use crate::client::access::AccessState;
-use crate::client::contact::contact_any;
-use crate::client::{MemberAddress, MemberClient, MemberError, MemberHealth, MemberView};
+use crate::client::{MemberAddress, MemberClient, MemberError};
 use crate::command::CommandError;
 use crate::config::{self, Spec, TlsMode};
-use crate::deploy::observe::{ClusterMember, ConfigFile, HostState, OtherEtcd, SeenClient};
+use crate::deploy::observe::{ConfigFile, HostState, OtherEtcd, SeenClient};
 use crate::deploy::remote::PROTOCOL;
-use crate::diagnosis::{Observer, Scope};
+use crate::diagnosis::{Observation, Observer, Scope};
 use crate::exit_code::Exit;
 use crate::host::addresses::own_addresses;
 use crate::host::arguments::{ConfigVersion, GlobalArguments};
@@ -75,7 +72,12 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         state.earlier_data = Survey::of_backup_dir(&wanted, output).earlier_data().map(str::to_owned);
     }
     if state.running_version.is_some() {
-        clock::wait_for(LEADER_TIMEOUT, || query_member(spec, &mut state));
+        clock::wait_for(LEADER_TIMEOUT, || {
+            let observation = Observer::new(spec).observe(Scope::BeforeChange);
+            let is_settled = is_settled(&observation);
+            state.set_observation(observation);
+            is_settled.then_some(())
+        });
     } else {
         // A host that was never set up knows no members to ask.
         state.observation = present.as_ref().map(|spec| Observer::new(spec).observe(Scope::Basic));
@@ -88,7 +90,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         state.access = Some(access.map_err(Into::into));
     }
     output.line("This command is for provision deploy, and needs --json.");
-    output.result(json!(state));
+    output.result(state);
     Ok(Exit::Done)
 }
 
@@ -118,27 +120,14 @@ fn rejection(spec: &Spec) -> Result<Option<String>, CommandError> {
     server_check::rejection(spec, &program.with_file_name("holdfast"))
 }
 
-/// Adds the member and its cluster to `state`, if the member has a leader.
-fn query_member(spec: &Spec, state: &mut HostState) -> Option<()> {
-    let observation = state.observation.insert(Observer::new(spec).observe(Scope::Basic));
-    state.member.clone_from(&observation.member);
-    let id = state.member.as_ref()?.id;
-    if MemberClient::status_at(&MemberAddress::local(spec)).ok()?.is_learner {
-        return Some(());
-    }
-
-    let view = contact_any(spec, state.record.as_ref(), None).ok()?.view;
-    let member = |member: &MemberView| ClusterMember {
-        id: member.listed.id,
-        name: member.listed.name.clone(),
-        peer_urls: member.listed.peer_urls.clone(),
-        client_urls: member.listed.client_urls.clone(),
-        is_learner: member.listed.is_learner,
-        is_serving: member.health().is_serving(),
-        is_out_of_space: member.health() == MemberHealth::OutOfSpace,
+/// Whether the host's member serves, or is a learner with a leader.
+fn is_settled(observation: &Observation) -> bool {
+    let (Some(own), Some(response)) = (&observation.member, observation.response()) else {
+        return false;
     };
-    state.members = view.members.iter().map(member).collect();
-    view.serving().contains(&id).then_some(())
+    let mut members = observation.local.members.iter();
+    response.status.is_learner
+        || members.any(|member| member.id == own.id && observation.health_of(member).is_serving())
 }
 
 fn query_access(spec: &Spec, state: &mut HostState) -> Result<AccessState, MemberError> {

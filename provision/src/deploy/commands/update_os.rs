@@ -9,7 +9,7 @@ use crate::clock::{self, Deadline};
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::deploy::context::{Context, LOCK_TIMEOUT, Options};
 use crate::deploy::file::ClusterFile;
-use crate::deploy::observe::{HostState, inspect};
+use crate::deploy::observe::{ClusterMember, HostState, inspect};
 use crate::deploy::remote::{Progress, Remote, Request};
 use crate::deploy::results::UpdatedHosts;
 use crate::exit_code::Exit;
@@ -33,10 +33,12 @@ pub(crate) fn run(call: &ClusterCall<'_>, is_plan: bool, output: &Output) -> Res
         .map_err(CommandError::before_any_change)?;
 
     let mut hosts = context.on_all("inspect", |host, progress| Ok((host.clone(), inspect(host, progress)?)))?;
-    let health = hosts.iter().map(|(host, state)| match unhealthy(state) {
-        Some(why) if !is_plan => Err(host.error(Exit::Unhealthy, &format!("{why}, so no host was updated"))),
-        _ => Ok(()),
-    });
+    let health = hosts.iter().map(
+        |(host, state)| match ClusterMember::why_none_can_restart(&state.members) {
+            Some(why) if !is_plan => Err(host.error(Exit::Unhealthy, &format!("{why}, so no host was updated"))),
+            _ => Ok(()),
+        },
+    );
     CommandError::collect(health)?;
     hosts.sort_by_key(|(_, state)| state.is_leader());
 
@@ -96,16 +98,6 @@ fn require_apt(host: &Remote) -> Result<(), CommandError> {
         .hint(Hint::text("update and reboot the hosts yourself, one at a time")))
 }
 
-/// Why the host's cluster cannot spare a member.
-fn unhealthy(state: &HostState) -> Option<String> {
-    let down = state.members.iter().find(|member| !member.is_serving);
-    match down {
-        _ if state.members.is_empty() => Some("its member does not serve".to_owned()),
-        Some(member) => Some(format!("the member {} is not healthy", member.label())),
-        None => None,
-    }
-}
-
 /// Waits until the host has another boot id, and all members are healthy.
 fn wait_for_reboot(host: &Remote, progress: Progress<'_>) -> Result<HostState, CommandError> {
     let (old_boot, deadline) = (host.machine().boot, Deadline::within(REBOOT_TIMEOUT));
@@ -118,7 +110,8 @@ fn wait_for_reboot(host: &Remote, progress: Progress<'_>) -> Result<HostState, C
             Ok(()) if host.machine().boot == old_boot => "it is still running".to_owned(),
             Ok(()) => {
                 progress("waiting for the members");
-                match inspect(host, progress).map(|state| (unhealthy(&state), state)) {
+                match inspect(host, progress).map(|state| (ClusterMember::why_none_can_restart(&state.members), state))
+                {
                     Ok((None, state)) => return Ok(state),
                     Ok((Some(why), _)) => why,
                     Err(error) => error.to_string(),

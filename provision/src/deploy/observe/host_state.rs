@@ -3,17 +3,18 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::client::WriteRefusal;
 use crate::client::access::AccessState;
+use crate::client::{MemberHealth, PeerMember, WriteRefusal};
 use crate::command::Failure;
 use crate::config::{ClusterId, ClusterRecord, MemberId, Stage};
 use crate::diagnosis::{Condition, MemberState, Observation};
 use crate::pki::PkiInventory;
 
 /// An etcd that the cluster's file does not describe.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct OtherEtcd {
     pub(crate) name: Option<String>,
     /// The configuration that `provision adopt` derives.
@@ -21,9 +22,9 @@ pub(crate) struct OtherEtcd {
 }
 
 /// The two commands may be of different versions, so keep the keys, and add new ones with a default.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct HostState {
-    /// The host's [`PROTOCOL`](crate::deploy::remote::PROTOCOL).
+    /// The host's `PROTOCOL`.
     #[serde(default = "first_protocol")]
     pub(crate) protocol: u32,
     /// The files of the present configuration; later ones override earlier ones.
@@ -81,12 +82,12 @@ pub(crate) struct HostState {
     /// Why the host runs its previous kernel, if it does.
     #[serde(default)]
     pub(crate) kernel_problem: Option<String>,
-    /// Absent before 0.3.0; [`HostState::observation`] covers those hosts too.
+    /// Absent before 0.3.0; `HostState::observation` covers those hosts too.
     #[serde(default, deserialize_with = "Observation::if_understood")]
     pub(crate) observation: Option<Observation>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct SeenClient {
     pub(crate) name: String,
     pub(crate) address: Option<IpAddr>,
@@ -96,14 +97,15 @@ pub(crate) struct SeenClient {
     pub(crate) is_connected: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct ConfigFile {
     pub(crate) path: String,
     pub(crate) text: String,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct ClusterMember {
+    #[schemars(with = "String")]
     pub(crate) id: MemberId,
     /// Empty for an added member that has not started.
     pub(crate) name: String,
@@ -121,6 +123,28 @@ fn first_protocol() -> u32 {
 }
 
 impl HostState {
+    /// Takes the member and its cluster from the host's report.
+    pub(crate) fn set_observation(&mut self, observation: Observation) {
+        let with_health = |listed: &PeerMember| {
+            let health = observation.health_of(listed);
+            ClusterMember {
+                id: listed.id,
+                name: listed.name.clone(),
+                peer_urls: listed.peer_urls.clone(),
+                client_urls: listed.client_urls.clone(),
+                is_learner: listed.is_learner,
+                is_serving: health.is_serving(),
+                is_out_of_space: health == MemberHealth::OutOfSpace,
+            }
+        };
+
+        // The member may have lost its leader after it has listed the members.
+        let confirmed = observation.member.iter().flat_map(|_| &observation.local.members);
+        self.members = confirmed.map(with_health).collect();
+        self.member.clone_from(&observation.member);
+        self.observation = Some(observation);
+    }
+
     /// The input of the diagnosis.
     pub(crate) fn observation(&self) -> Observation {
         if let Some(observation) = &self.observation {
@@ -135,7 +159,7 @@ impl HostState {
             None => Condition::Stopped,
         };
         let voters = self.members.iter().filter(|member| !member.is_learner);
-        let is_full = self.members.iter().any(|member| member.is_out_of_space);
+        let is_full = ClusterMember::any_out_of_space(&self.members);
         Observation {
             condition,
             has_served: self.stage() == Some(Stage::Member),
@@ -173,6 +197,19 @@ impl HostState {
 }
 
 impl ClusterMember {
+    pub(crate) fn any_out_of_space(members: &[ClusterMember]) -> bool {
+        members.iter().any(|member| member.is_out_of_space)
+    }
+
+    /// Why the cluster cannot spare a member for a restart. `members` are those that one host reports.
+    pub(crate) fn why_none_can_restart(members: &[ClusterMember]) -> Option<String> {
+        if members.is_empty() {
+            return Some("its member does not serve".to_owned());
+        }
+        let down = members.iter().find(|member| !member.is_serving)?;
+        Some(format!("the member {} is not healthy", down.label()))
+    }
+
     /// The name, or the id of a member without one.
     pub(crate) fn label(&self) -> String {
         if self.name.is_empty() {
@@ -184,7 +221,7 @@ impl ClusterMember {
 }
 
 /// An error on a host. Released versions send only its text.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub(crate) struct ReportedError {
     pub(crate) message: String,
@@ -195,5 +232,71 @@ impl<F: Failure> From<F> for ReportedError {
         ReportedError {
             message: failure.with_advice(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::diagnosis::Peer;
+    use crate::diagnosis::observation::Response;
+    use crate::diagnosis::tests::{healthy_host, response_of};
+
+    /// The host has the member 1. Returns whether the member 2 serves, and is out of space, if `change` is applied to the
+    /// response at its address.
+    fn health_of_peer(change: impl FnOnce(&mut Response)) -> (bool, bool) {
+        let mut other = healthy_host();
+        response_of(&mut other).status.member_id = MemberId(2);
+        change(response_of(&mut other));
+
+        let mut observation = healthy_host();
+        observation.peers.push(Peer {
+            name: "b".to_owned(),
+            url: String::new(),
+            condition: Condition::Serving,
+            cluster: other.cluster,
+            revision: None,
+            probe: other.probe,
+        });
+        let listed = |id| PeerMember {
+            id: MemberId(id),
+            ..PeerMember::default()
+        };
+        observation.local.members = vec![listed(1), listed(2)];
+
+        let mut state = HostState::default();
+        state.set_observation(observation);
+        assert!(state.members[0].is_serving);
+        (state.members[1].is_serving, state.members[1].is_out_of_space)
+    }
+
+    #[test]
+    fn member_serves_only_if_it_responds_itself_with_a_quorum() {
+        assert_eq!(health_of_peer(|_| {}), (true, false));
+        assert_eq!(
+            health_of_peer(|peer| peer.status.errors.push("alarm:NOSPACE".to_owned())),
+            (true, true)
+        );
+        assert_eq!(health_of_peer(|peer| peer.status.leader_id = None), (false, false));
+        assert_eq!(
+            health_of_peer(|peer| peer.read_error = Some("timeout".to_owned())),
+            (false, false)
+        );
+        assert_eq!(
+            health_of_peer(|peer| peer.status.member_id = MemberId(3)),
+            (false, false)
+        );
+        assert_eq!(
+            health_of_peer(|peer| peer.status.cluster_id = ClusterId(2)),
+            (false, false)
+        );
+    }
+
+    #[test]
+    fn members_that_no_quorum_has_confirmed_are_not_reported() {
+        let mut state = HostState::default();
+        state.set_observation(healthy_host());
+        assert!(state.member.is_some());
+        assert_eq!(state.members, []);
     }
 }

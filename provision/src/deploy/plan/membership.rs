@@ -290,7 +290,7 @@ impl<'a> Planner<'a, '_> {
         }
 
         // No check may hold up the settings of a full cluster, because they may raise its quota.
-        let is_full = members.iter().any(|member| member.is_out_of_space);
+        let is_full = ClusterMember::any_out_of_space(members);
         if !is_full {
             self.check_new_settings(&serving);
         }
@@ -339,7 +339,7 @@ impl<'a> Planner<'a, '_> {
             }
 
             // A restart without the lock is safe only while no other member is down.
-            let is_whole = members.iter().all(|member| member.is_serving);
+            let is_whole = ClusterMember::why_none_can_restart(members).is_none();
             self.roll(&serving, is_full && is_whole);
         }
     }

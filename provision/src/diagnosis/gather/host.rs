@@ -9,15 +9,17 @@ use nix::unistd::User;
 use provision_base::image_release::ImageRelease;
 
 use super::{Observer, ReadErrors, file_access};
-use crate::backup::{BackupError, LocalBackups, MemberDirs};
+use crate::backup::{BackupError, LastDrill, LocalBackups, MemberDirs};
 use crate::client::contact::own_peer;
 use crate::command::Failure;
-use crate::config::{ByteSize, ClientEntry, Spec, TlsMode, shared_ca_note};
+use crate::config::{AbsolutePath, ByteSize, ClientEntry, Spec, TlsMode, shared_ca_note};
 use crate::diagnosis::observation::{
-    Backup, Backups, Certificate, Disk, FirstBoot, Observed, Obstacles, Renewal, Settings, Unit, Validity,
+    Backup, Backups, Certificate, Disk, FirstBoot, Local, MonitoredFile, Observed, Obstacles, Renewal, Settings, Unit,
+    Validity,
 };
 use crate::diagnosis::{BackupAge, Observation};
 use crate::host::addresses::missing_address;
+use crate::host::maintenance::RunHistory;
 use crate::host::os_update::kernel_fallback;
 use crate::host::render::PKI_UNIT;
 use crate::host::render::desired::{PENDING_PATH, desired_units};
@@ -36,9 +38,8 @@ const JOB_SPACE_MIN: ByteSize = ByteSize::from_mib(1);
 pub(super) fn observe(observer: Observer<'_>) -> Observation {
     let Observer { spec, dirs } = observer;
     let now = clock::unix_seconds();
-    let mut errors = ReadErrors::default();
-    let (backups, backup_age) = spec.backup.enabled.then(|| backups(spec, now, &mut errors)).unzip();
-    let last_defrag = maintenance::last_defrag(Path::new(paths::DEFRAG_HISTORY));
+    let files = observer.observe_files(Path::new(paths::MAINTENANCE_DIR), now);
+    let mut errors = ReadErrors(files.read_errors);
     let listen_urls = [&spec.listen.client, &spec.listen.peer, &spec.listen.metrics];
     let mut observation = Observation {
         lost_ca: pki::LostCa::find(spec, crate::backup::recorded_ca),
@@ -69,23 +70,14 @@ pub(super) fn observe(observer: Observer<'_>) -> Observation {
             missing_peer_address: own_peer(spec).and_then(|url| missing_address(&url.parse().ok()?)),
             ..Obstacles::default()
         },
-        disks: [dirs.data]
-            .into_iter()
-            .chain(dirs.wal)
-            .filter_map(|dir| disk(spec, dir, &mut errors))
-            .collect(),
         full_mounts: full_mounts(spec, &mut errors),
-        certificates: certificates(spec, now),
         divergence: checks::divergence(dirs.data),
-        backup: backup_age.flatten(),
-        backups,
-        last_defrag: last_defrag.map_err(|error| error.with_advice()).transpose(),
         last_repair: errors.keep(LastRepair::read()).flatten(),
         image: ImageRelease::of_host(),
         kernel_problem: kernel_fallback::problem(),
         first_boot: first_boot(),
         read_errors: errors.0,
-        ..Observation::default()
+        ..files
     };
 
     // In a sandbox, the server's own sockets would look like those of another process.
@@ -97,6 +89,58 @@ pub(super) fn observe(observer: Observer<'_>) -> Observation {
         observation.obstacles.taken_port = checks::taken_port(spec);
     }
     observation
+}
+
+pub(super) fn observe_files(observer: Observer<'_>, maintenance_dir: &Path, now: u64) -> Observation {
+    let Observer { spec, dirs } = observer;
+    let mut errors = ReadErrors::default();
+    let record = |path| maintenance::relocate(maintenance_dir, path);
+
+    let backup_runs = maintenance::last_runs(&record(paths::BACKUP_RUNS));
+    let last_drill = backup::last_drill(&record(paths::DRILL_VERDICT));
+    let (backups, backup_age) = spec
+        .backup
+        .enabled
+        .then(|| {
+            let local = LocalBackups {
+                state: maintenance_dir,
+                ..LocalBackups::configured(spec)
+            };
+            let runs = errors.keep(backup_runs.as_ref()).and_then(Option::as_ref);
+            let drill = errors.keep(last_drill.as_ref()).and_then(Option::as_ref);
+            backups(spec, &local, runs, drill, now, &mut errors)
+        })
+        .unzip();
+
+    let monitored_file = |(role, path): (&String, &AbsolutePath)| MonitoredFile {
+        role: role.clone(),
+        path: path.to_string(),
+        first_to_expire: first_to_expire(path.as_path()).map_err(|error| error.to_string()),
+    };
+    let monitored_files: Vec<_> = spec.alerts.certificates.iter().map(monitored_file).collect();
+    Observation {
+        disks: [dirs.data]
+            .into_iter()
+            .chain(dirs.wal)
+            .filter_map(|dir| disk(spec, dir, &mut errors))
+            .collect(),
+        certificates: certificates(spec, &monitored_files, now),
+        backup: backup_age.flatten(),
+        backups,
+        last_defrag: observed(maintenance::last_defrag(&record(paths::DEFRAG_HISTORY))),
+        read_errors: errors.0,
+        local: Local {
+            monitored_files,
+            backup_runs: observed(backup_runs),
+            last_drill: observed(last_drill),
+            ..Local::default()
+        },
+        ..Observation::default()
+    }
+}
+
+fn observed<T>(record: Result<Option<T>, impl Failure>) -> Option<Observed<T>> {
+    record.map_err(|error| error.with_advice()).transpose()
 }
 
 fn first_boot() -> Option<FirstBoot> {
@@ -251,7 +295,7 @@ fn has_other_owner(dir: &Path, owner: u32) -> bool {
         .any(|metadata| metadata.uid() != owner)
 }
 
-fn certificates(spec: &Spec, now: u64) -> Vec<Certificate> {
+fn certificates(spec: &Spec, monitored_files: &[MonitoredFile], now: u64) -> Vec<Certificate> {
     let mut certificates = Vec::new();
     if spec.tls.is_on() {
         let dir = CertDir::for_host(&spec.tls);
@@ -260,7 +304,12 @@ fn certificates(spec: &Spec, now: u64) -> Vec<Certificate> {
     }
 
     // The operator can have further files monitored.
-    for (role, path) in &spec.alerts.certificates {
+    for MonitoredFile {
+        role,
+        path,
+        first_to_expire,
+    } in monitored_files
+    {
         if certificates
             .iter()
             .any(|own| own.role == *role && own.path == path.as_str())
@@ -268,11 +317,10 @@ fn certificates(spec: &Spec, now: u64) -> Vec<Certificate> {
             continue;
         }
         let same_file = certificates.iter().find(|own| own.path == path.as_str());
-        let first = first_to_expire(path.as_path()).map_err(|error| error.to_string());
         certificates.push(Certificate {
             role: role.clone(),
-            path: path.to_string(),
-            validity: first.map(|first| Validity {
+            path: path.clone(),
+            validity: first_to_expire.clone().map(|first| Validity {
                 not_before: first.not_before,
                 not_after: first.not_after,
             }),
@@ -329,8 +377,14 @@ fn own_certificate(spec: &Spec, dir: &CertDir, status: &CertificateStatus) -> Ce
     }
 }
 
-fn backups(spec: &Spec, now: u64, errors: &mut ReadErrors) -> (Backups, Option<BackupAge>) {
-    let local = LocalBackups::configured(spec);
+fn backups(
+    spec: &Spec,
+    local: &LocalBackups<'_>,
+    runs: Option<&RunHistory>,
+    drill: Option<&LastDrill>,
+    now: u64,
+    errors: &mut ReadErrors,
+) -> (Backups, Option<BackupAge>) {
     let mut listed = local.own_or_named();
     if let Some(newest) = listed.as_mut().ok().and_then(|listed| listed.last_mut())
         && let Some(meta) = newest.verified_meta()
@@ -352,12 +406,6 @@ fn backups(spec: &Spec, now: u64, errors: &mut ReadErrors) -> (Backups, Option<B
         }
     });
 
-    let runs = errors
-        .keep(maintenance::last_runs(Path::new(paths::BACKUP_RUNS)))
-        .flatten();
-    let drill = errors
-        .keep(backup::last_drill(Path::new(paths::DRILL_VERDICT)))
-        .flatten();
     let failed_drill = drill.filter(|drill| spec.drill.enabled && !drill.passed);
     let set_aside = errors.keep(DiskUsage::measure(spec, spec.backup.dir.as_path()).map(|usage| usage.set_aside));
     let is_listed = listed.is_ok();
@@ -374,7 +422,7 @@ fn backups(spec: &Spec, now: u64, errors: &mut ReadErrors) -> (Backups, Option<B
         }),
         has_last_run_failed: runs.and_then(|runs| runs.result).is_some_and(|code| code != 0),
         displacement: is_listed.then(|| errors.keep(local.displacement())).flatten().flatten(),
-        failed_drill: failed_drill.map(|drill| (drill.unix_seconds, drill.why)),
+        failed_drill: failed_drill.map(|drill| (drill.unix_seconds, drill.why.clone())),
     };
     (backups, age)
 }

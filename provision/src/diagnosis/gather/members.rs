@@ -1,14 +1,16 @@
 //! Asks each member once, on its client port and on its peer port.
 
+use std::time::Duration;
+
 use proto::holdfastpb::ConditionsResponse;
 
-use super::{ACCEPT_TIMEOUT, TIMEOUT, join};
+use super::{ACCEPT_TIMEOUT, Scope, TIMEOUT, join};
 use crate::backup::ahead;
 use crate::client::contact::{other_peer_urls, own_peer};
 use crate::client::net::{NoResponse, Reason, Timeouts};
 use crate::client::{
-    MemberAddress, MemberClient, MemberMetrics, MemberStatus, PeerListing, PeerMember, ReachedMember, parallel_map,
-    peer_address, reach_member, request_listing, write_refusals,
+    MEMBER_TIMEOUT, MemberAddress, MemberClient, MemberMetrics, MemberStatus, PeerListing, PeerMember, READ_TIMEOUT,
+    ReachedMember, parallel_map, peer_address, reach_member, request_listing, write_refusals,
 };
 use crate::clock;
 use crate::config::protection;
@@ -16,14 +18,20 @@ use crate::config::{ClusterRecord, HttpUrl, Spec};
 use crate::diagnosis::observation::{Budget, Conditions, FillingPrefix, Probe, Response, Validity};
 use crate::diagnosis::{Condition, MemberState, Observation, Peer};
 
-const PEER_TIMEOUTS: Timeouts = Timeouts {
-    accept: ACCEPT_TIMEOUT,
-    total: TIMEOUT,
-};
+/// How long a member may take.
+#[derive(Clone, Copy)]
+struct Limits {
+    /// For the connection to it, and for each request.
+    request: Timeouts,
+    linearizable_read: Duration,
+}
 
-/// Another member, and the members that it lists.
-struct Probed {
-    peer: Peer,
+/// Another member, and what it lists.
+pub(crate) struct ObservedPeer {
+    pub(crate) peer: Peer,
+    /// The response at its peer port.
+    pub(crate) listing: Option<PeerListing>,
+    /// From its client port, or else from its peer port.
     members: Vec<PeerMember>,
 }
 
@@ -35,22 +43,42 @@ struct PeerPort {
     clock_offset: Option<i64>,
 }
 
-pub(super) fn observe(spec: &Spec, record: Option<&ClusterRecord>, observation: &mut Observation) {
+pub(super) fn observe(spec: &Spec, record: Option<&ClusterRecord>, scope: Scope<'_>, observation: &mut Observation) {
+    let is_before_change = matches!(scope, Scope::BeforeChange);
+    let limits = if is_before_change {
+        Limits {
+            request: MEMBER_TIMEOUT.into(),
+            linearizable_read: READ_TIMEOUT,
+        }
+    } else {
+        Limits {
+            request: Timeouts {
+                accept: ACCEPT_TIMEOUT,
+                total: TIMEOUT,
+            },
+            linearizable_read: TIMEOUT,
+        }
+    };
     let own_urls = Vec::from_iter(own_peer(spec));
 
     // What responds on a taken port may be another store, such as a distribution's etcd.
     let (mut own, own_peer_port) = match &observation.obstacles.taken_port {
         Some(taken) => (Err(Reason::Unresponsive.with(taken)), &[][..]),
         None => (
-            ReachedMember::at(MemberAddress::local(spec), TIMEOUT).map_err(NoResponse::from),
+            ReachedMember::at(MemberAddress::local(spec), limits.request.total).map_err(NoResponse::from),
             &own_urls[..],
         ),
     };
     let own_id = own.as_ref().ok().map(|own| own.status.member_id);
     let is_own =
         |member: &PeerMember| Some(member.id) == own_id || member.peer_urls.iter().any(|url| own_urls.contains(url));
-    let mut listed = Vec::new();
-    if let Ok(own) = &mut own {
+    if is_before_change && let Ok(own) = &mut own {
+        observation.local.members = confirmed_members(own).unwrap_or_default();
+    }
+    let mut listed = observation.local.members.clone();
+    if listed.is_empty()
+        && let Ok(own) = &mut own
+    {
         match own.client.members() {
             Ok(members) => listed = members,
             // A learner refuses the request.
@@ -62,10 +90,10 @@ pub(super) fn observe(spec: &Spec, record: Option<&ClusterRecord>, observation: 
     // Members that the host has known earlier are asked too: they may have formed a second cluster.
     let mut asked: Vec<PeerMember> = listed.iter().filter(|member| !is_own(member)).cloned().collect();
     asked.extend(known_members(spec, record).filter(|known| find_at(&listed, &known.peer_urls[0]).is_none()));
-    let probe_all = |members: &[PeerMember]| parallel_map(members, |member| probe(spec, member));
+    let probe_all = |members: &[PeerMember]| parallel_map(members, |member| probe(spec, member, limits));
     let (client, (own_port, mut probed)) = join(
-        || own.map(|own| observe_own(spec, own, observation)),
-        || join(|| probe_peer_port(spec, own_peer_port), || probe_all(&asked)),
+        || own.map(|own| observe_own(spec, own, limits, observation)),
+        || join(|| probe_peer_port(spec, own_peer_port, limits), || probe_all(&asked)),
     );
 
     // A server that waits for a quorum serves no client, but lists the members at its peer URL.
@@ -108,7 +136,7 @@ pub(super) fn observe(spec: &Spec, record: Option<&ClusterRecord>, observation: 
         clock_offset: own_port.clock_offset,
     });
     probed.sort_by(|left, right| left.peer.name.cmp(&right.peer.name));
-    for Probed { mut peer, members } in probed {
+    for ObservedPeer { mut peer, members, .. } in probed {
         if let Some(probe) = &mut peer.probe {
             probe.listed = find_at(&shown, &peer.url).cloned();
         }
@@ -121,8 +149,36 @@ pub(super) fn observe(spec: &Spec, record: Option<&ClusterRecord>, observation: 
     }
 }
 
-fn observe_own(spec: &Spec, mut own: ReachedMember, observation: &mut Observation) -> Response {
-    let response = query(&mut own);
+/// `None` without a quorum, and for a learner, which refuses the request.
+fn confirmed_members(own: &mut ReachedMember) -> Option<Vec<PeerMember>> {
+    if own.status.leader_id.is_none() || own.status.is_learner {
+        return None;
+    }
+    let members = own.client.members_linearizable().ok()?;
+
+    // After a linearizable call, the status has the current alarms.
+    own.status = own.client.status().ok()?;
+    Some(members)
+}
+
+/// Asks whichever member is at the peer URL `url`. `timeout` is for each connection and request.
+pub(crate) fn observe_peer(spec: &Spec, url: &str, timeout: Duration) -> ObservedPeer {
+    let member = PeerMember {
+        peer_urls: vec![url.to_owned()],
+        ..PeerMember::default()
+    };
+    probe(
+        spec,
+        &member,
+        Limits {
+            request: timeout.into(),
+            linearizable_read: TIMEOUT,
+        },
+    )
+}
+
+fn observe_own(spec: &Spec, mut own: ReachedMember, limits: Limits, observation: &mut Observation) -> Response {
+    let response = query(&mut own, limits);
     let Response { status, conditions, .. } = &response;
     observation.condition = condition_of(status);
     observation.cluster = Some(status.cluster_id);
@@ -178,13 +234,13 @@ fn find_at<'a>(members: &'a [PeerMember], peer_url: &String) -> Option<&'a PeerM
     members.iter().find(|member| member.peer_urls.contains(peer_url))
 }
 
-fn probe(spec: &Spec, member: &PeerMember) -> Probed {
+fn probe(spec: &Spec, member: &PeerMember, limits: Limits) -> ObservedPeer {
     let url = member.peer_urls.first().cloned().unwrap_or_default();
     let ask = |member: &PeerMember| -> Result<_, NoResponse> {
-        let mut reached = reach_member(spec, member, PEER_TIMEOUTS)?;
-        Ok((query(&mut reached), reached.client.members().ok()))
+        let mut reached = reach_member(spec, member, limits.request)?;
+        Ok((query(&mut reached, limits), reached.client.members().ok()))
     };
-    let (mut result, port) = join(|| ask(member), || probe_peer_port(spec, &member.peer_urls));
+    let (mut result, port) = join(|| ask(member), || probe_peer_port(spec, &member.peer_urls, limits));
 
     // The host may have another member by now. Its peer port says which, and where that one serves clients.
     let present = port
@@ -228,17 +284,21 @@ fn probe(spec: &Spec, member: &PeerMember) -> Probed {
         }),
     };
     let members = members
-        .or(port.listing.map(|listing| listing.members))
+        .or(port.listing.as_ref().map(|listing| listing.members.clone()))
         .unwrap_or_default();
-    Probed { peer, members }
+    ObservedPeer {
+        peer,
+        listing: port.listing,
+        members,
+    }
 }
 
 /// One URL that responds is enough.
-fn probe_peer_port(spec: &Spec, urls: &[String]) -> PeerPort {
+fn probe_peer_port(spec: &Spec, urls: &[String], limits: Limits) -> PeerPort {
     let urls = urls.iter().flat_map(|url| url.parse::<HttpUrl>());
     let results = parallel_map(urls, |url| {
         let before = clock::unix_seconds();
-        let result = request_listing(&peer_address(spec, url), PEER_TIMEOUTS);
+        let result = request_listing(&peer_address(spec, url), limits.request);
         let after = clock::unix_seconds().max(before);
 
         // The member has read its clock at some time between the two.
@@ -255,8 +315,8 @@ fn probe_peer_port(spec: &Spec, urls: &[String]) -> PeerPort {
         .unwrap_or_default()
 }
 
-fn query(member: &mut ReachedMember) -> Response {
-    let read_error = member.read_error(TIMEOUT);
+fn query(member: &mut ReachedMember, limits: Limits) -> Response {
+    let read_error = member.read_error(limits.linearizable_read);
 
     // The member may have noticed meanwhile that it has no leader.
     if read_error.is_some()

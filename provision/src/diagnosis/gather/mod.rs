@@ -13,6 +13,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+pub(crate) use self::members::{ObservedPeer, observe_peer};
 use super::evidence::Verdict;
 use super::{Condition, Observation};
 use crate::backup::MemberDirs;
@@ -26,11 +27,14 @@ use crate::host::state::State;
 use crate::host::{RealHost, systemd};
 use crate::paths::SERVER_UNIT;
 
-/// How much of the report to gather. Each scope includes the previous one.
+/// How much of the report to gather. Each scope includes the parts of the previous one.
 #[derive(Clone, Copy)]
 pub(crate) enum Scope<'a> {
     /// The members, and this host's units, disks, certificates and backups.
     Basic,
+    /// The same parts, for a decision to change the cluster: a quorum confirms the list of members, and a slow member gets
+    /// more time.
+    BeforeChange,
     /// Also compares the host with this configuration, and asks the archiver and the signing host.
     Host(&'a GlobalArguments),
     /// Also lists the bucket, which can take a minute, and for which a provider charges, and gathers the evidence for
@@ -74,9 +78,10 @@ impl<'a> Observer<'a> {
 
         // The requests run in parallel, so that their timeouts do not add up.
         let server_process = observation.server().and_then(|server| server.process);
-        let trial_renewal = (!matches!(scope, Scope::Basic)).then(|| extended::start_trial_renewal(self.spec));
+        let trial_renewal =
+            matches!(scope, Scope::Host(_) | Scope::Bucket(_)).then(|| extended::start_trial_renewal(self.spec));
         let ((), (extended, errors)) = join(
-            || members::observe(self.spec, record, &mut observation),
+            || members::observe(self.spec, record, scope, &mut observation),
             || extended::observe(self, scope, server_process),
         );
         observation.extended = extended;
@@ -119,6 +124,11 @@ impl<'a> Observer<'a> {
             observation.has_served = extended::has_backup_of_lost_host(self.spec);
         }
         observation
+    }
+
+    /// Only the parts that come from the disks, the certificates, the backups and the records in `maintenance_dir`.
+    pub(crate) fn observe_files(self, maintenance_dir: &Path, now: u64) -> Observation {
+        host::observe_files(self, maintenance_dir, now)
     }
 
     fn condition_without_response(self, observation: &Observation, error: &NoResponse) -> Condition {

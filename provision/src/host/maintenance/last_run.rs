@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::runs::{write_history, write_state_file};
@@ -16,7 +17,7 @@ use crate::host::state_file;
 const RATE_SAMPLE_BYTES_MIN: u64 = 16 << 20;
 
 /// The last successful defragmentation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct LastDefrag {
     pub(crate) unix_seconds: u64,
     pub(crate) size_before: u64,

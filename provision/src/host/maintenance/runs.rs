@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::exit_code::Exit;
@@ -9,7 +10,7 @@ use crate::host::state_file;
 use crate::host::{HostError, Ownership, replace_file};
 
 /// Results of the last runs of one command. Times are in seconds since 1970.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct RunHistory {
     pub(crate) last_run: u64,
     /// Exit code of the last run that was not deferred.

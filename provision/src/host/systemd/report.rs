@@ -1,6 +1,7 @@
 //! Everything that systemd knows about the state of our units, from one request.
 
 use provision_base::subprocess::Subprocess;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -15,7 +16,7 @@ const SYSTEMD_EXIT_CODES: i32 = 200;
 const EXIT_EXEC: i32 = 203;
 const EXIT_NAMESPACE: i32 = 226;
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct UnitReport {
     pub(crate) name: String,

@@ -6,13 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::client::contact::own_peer;
-use crate::client::net::Reason;
-use crate::client::{
-    MemberAddress, MemberClient, PeerMember, ProbeResult, client_urls, parallel_map, peer_address, probe_peer,
-    request_listing,
-};
+use crate::client::net::{NoResponse, Reason};
+use crate::client::{PeerListing, PeerMember, ProbeResult, client_urls, parallel_map, peer_address, probe_peer};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ClusterId, HttpUrl, MEMBERS_MAX, MemberId, Spec, quorum};
+use crate::diagnosis::{ObservedPeer, observation, observe_peer};
 use crate::recovery::liveness::{Contact, Response};
 
 /// Timeout for probing a member. A member that has just started on a slow host needs a while to respond, whereas a
@@ -59,7 +57,9 @@ pub(super) fn probe_members(
     let (mut contacts, mut leaderless) = (Vec::new(), BTreeSet::new());
     let (mut queried, mut pending) = (BTreeMap::new(), peers);
     while !pending.is_empty() {
-        let results = parallel_map(&pending, |(peer, name)| (peer.clone(), name.clone(), probe(spec, peer)));
+        let results = parallel_map(&pending, |(peer, name)| {
+            (peer.clone(), name.clone(), state_at(spec, peer))
+        });
         queried.append(&mut pending);
         for (peer, name, (state, members)) in results {
             for member in &members {
@@ -164,55 +164,53 @@ fn blocking_reason(
 }
 
 /// The state of the member at `peer`, and the members that it knows.
-fn probe(spec: &Spec, peer: &str) -> (PeerState, Vec<PeerMember>) {
+fn state_at(spec: &Spec, url: &str) -> (PeerState, Vec<PeerMember>) {
     // No server can listen on an invalid URL, so the peer counts as unreachable.
-    let Ok(url) = peer.parse::<HttpUrl>() else {
+    let Ok(parsed) = url.parse::<HttpUrl>() else {
         return (PeerState::Unreachable("its URL is invalid".to_owned()), Vec::new());
     };
-    let address = peer_address(spec, url);
-    let awaits_bootstrap = || matches!(probe_peer(&address, PROBE_TIMEOUT), ProbeResult::Ready(_));
+    let ObservedPeer { peer, listing, .. } = observe_peer(spec, url, PROBE_TIMEOUT);
+    let probe = peer.probe.expect("the peer was asked");
+    if let Some(listing) = listing {
+        return (state_of_running(url, &listing, probe.client), listing.members);
+    }
 
-    let state = match request_listing(&address, PROBE_TIMEOUT) {
-        Ok(listing) if listing.members.is_empty() => PeerState::Starting {
-            cluster: listing.cluster_id,
-        },
-        Ok(listing) => {
-            return (
-                leader(spec, peer, listing.cluster_id, &listing.members),
-                listing.members,
-            );
-        }
-        Err(error) if error.reason.is_connect_failure() => PeerState::Unreachable(error.to_string()),
-        Err(error) if error.reason == Reason::Unresponsive && awaits_bootstrap() => {
-            PeerState::Unreachable("its host is empty".to_owned())
-        }
-        Err(error) => PeerState::Unknown(error.to_string()),
+    let awaits_bootstrap = || {
+        matches!(
+            probe_peer(&peer_address(spec, parsed), PROBE_TIMEOUT),
+            ProbeResult::Ready(_)
+        )
+    };
+    let error = probe.peer_error.expect("a valid URL has a listing or an error");
+    let state = if error.reason.is_connect_failure() {
+        PeerState::Unreachable(error.to_string())
+    } else if error.reason == Reason::Unresponsive && awaits_bootstrap() {
+        PeerState::Unreachable("its host is empty".to_owned())
+    } else {
+        PeerState::Unknown(error.to_string())
     };
     (state, Vec::new())
 }
 
-fn leader(spec: &Spec, peer: &str, cluster: ClusterId, members: &[PeerMember]) -> PeerState {
-    let own = members
-        .iter()
-        .filter(|member| member.peer_urls.iter().any(|url| url == peer));
-    // A member that has never served has no client URL, so it counts as having no leader. A leader is still found,
-    // because the members that it knows are queried too.
-    let mut state = PeerState::NoLeader { cluster };
-    for client in own.flat_map(client_urls) {
-        match MemberClient::status_at(&MemberAddress::new(spec, client)) {
-            Ok(status) => {
-                return match status.leader_id {
-                    None => PeerState::NoLeader { cluster },
-                    Some(leader) => PeerState::HasLeader {
-                        cluster: status.cluster_id,
-                        leader,
-                    },
-                };
-            }
-            Err(error) => state = PeerState::Unknown(error.to_string()),
-        }
+/// The state of the member whose peer port at `url` has sent `listing`.
+fn state_of_running(url: &str, listing: &PeerListing, client: Result<observation::Response, NoResponse>) -> PeerState {
+    let cluster = listing.cluster_id;
+    let has_served =
+        |member: &PeerMember| member.peer_urls.iter().any(|own| own == url) && !client_urls(member).is_empty();
+    match client.map(|response| response.status) {
+        _ if listing.members.is_empty() => PeerState::Starting { cluster },
+        Ok(status) => match status.leader_id {
+            Some(leader) => PeerState::HasLeader {
+                cluster: status.cluster_id,
+                leader,
+            },
+            None => PeerState::NoLeader { cluster },
+        },
+        Err(error) if listing.members.iter().any(has_served) => PeerState::Unknown(error.message),
+        // A member that has never served has no client URL, so it counts as having no leader. A leader is still found,
+        // because the members that it knows are queried too.
+        Err(_) => PeerState::NoLeader { cluster },
     }
-    state
 }
 
 fn abandon_cluster() -> Hint {

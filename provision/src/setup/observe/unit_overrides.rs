@@ -1,6 +1,7 @@
 //! Reports where `systemctl disable` or a drop-in overrides a setting, and names the key to use instead. The variables of
 //! the server are in [`super::drop_ins`].
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -23,7 +24,7 @@ const SERVER_DIRECTIVES: [(&str, &str); 4] = [
 ];
 
 /// Something outside the configuration that changes a setting, or seems to. It has no values, which may be secrets.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Override {
     pub(crate) phase: WarningTopic,
     pub(crate) text: String,

@@ -4,7 +4,6 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use clap::Args;
-use serde_json::json;
 
 use crate::command::CommandError;
 use crate::config::{ByteSize, Cluster};
@@ -17,6 +16,7 @@ use crate::output::{Output, sanitize};
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::first_boot_state;
 use crate::status::render::HostStatus;
+use crate::status::results::GreetingResult;
 
 /// A command and its purpose.
 type Hint = (&'static str, &'static str);
@@ -66,10 +66,13 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         Some(usage) => format!("{state}, {usage}."),
         None => state,
     };
-    let commands: Vec<&str> = hints.iter().map(|(command, _)| command.as_str()).collect();
-    output.result(json!({ "state": state, "commands": commands }));
+    let commands: Vec<String> = hints.iter().map(|(command, _)| command.clone()).collect();
+    output.result(GreetingResult {
+        state: state.clone(),
+        commands: commands.clone(),
+    });
     output.line(&format!("Holdfast: {}", sanitize(&state)));
-    let width = commands.iter().map(|it| it.len()).max().unwrap_or_default();
+    let width = commands.iter().map(String::len).max().unwrap_or_default();
     for (command, purpose) in &hints {
         output.line(&format!("  {command:<width$}  # {purpose}"));
     }

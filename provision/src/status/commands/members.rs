@@ -13,6 +13,7 @@ use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::spec_and_record;
 use crate::output::{Output, StepLine, StepStatus};
 use crate::status::render::HostStatus;
+use crate::status::results::MemberCounts;
 
 #[derive(Debug, Args)]
 pub(crate) struct MembersArguments {
@@ -87,15 +88,15 @@ fn show_all(
     let serving = voters.iter().filter(|it| it.is_serving()).count();
     let needed = quorum(voters.len());
     let is_out_of_space = voters.contains(&MemberHealth::OutOfSpace);
-    output.result(json!({
-        "cluster_id": cluster.to_string(),
-        "voters": voters.len(),
-        "healthy_voters": healthy,
-        "serving_voters": serving,
-        "out_of_space": is_out_of_space,
-        "quorum": needed,
-        "diagnosis": diagnosis.map(Diagnosis::json),
-    }));
+    output.result(MemberCounts {
+        cluster_id: cluster,
+        voters: voters.len(),
+        healthy_voters: healthy,
+        serving_voters: serving,
+        out_of_space: is_out_of_space,
+        quorum: needed,
+        diagnosis: diagnosis.map(Diagnosis::json),
+    });
     let word = if is_out_of_space { "answer" } else { "are healthy" };
     output.line(&format!(
         "Cluster {cluster}: {serving} of {} voting members {word}, {needed} are needed; {} more may fail.",

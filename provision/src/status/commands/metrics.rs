@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use clap::Args;
-use serde_json::json;
 
 use crate::command::CommandError;
 use crate::config::AbsolutePath;
@@ -15,6 +14,7 @@ use crate::host::{Ownership, replace_file};
 use crate::output::Output;
 use crate::status::metrics::{CollectedMetrics, MetricSources, ObservedState, collect};
 use crate::status::render::HostStatus;
+use crate::status::results::{PrintedMetrics, SavedMetrics};
 use crate::{checks, clock, paths};
 
 #[derive(Debug, Args)]
@@ -54,7 +54,9 @@ pub(crate) fn run(
             }
             write(dir, &collected, output)?;
         }
-        _ if output.is_json() => output.result(json!({ "metrics": collected.text })),
+        _ if output.is_json() => output.result(PrintedMetrics {
+            metrics: collected.text,
+        }),
         _ => output.raw(&collected.text),
     }
     Ok(Exit::Done)
@@ -65,11 +67,11 @@ fn write(dir: &AbsolutePath, collected: &CollectedMetrics, output: &Output) -> R
     let path = dir.as_path().join(paths::TEXTFILE_NAME);
     let ownership = Ownership { ids: None, mode: 0o644 };
     replace_file(&path, collected.textfile.as_bytes(), ownership)?;
-    output.result(json!({
-        "path": path,
-        "samples": collected.samples,
-        "unknown": collected.errors.iter().map(|problem| problem.part).collect::<Vec<_>>(),
-    }));
+    output.result(SavedMetrics {
+        path: path.clone(),
+        samples: collected.samples,
+        unknown: collected.errors.iter().map(|problem| problem.part).collect(),
+    });
     output.line(&format!("{} metrics in {}", collected.samples, path.display()));
     Ok(())
 }

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use clap::Args;
 use provision_base::subprocess::Subprocess;
-use serde_json::json;
 
 use crate::command::CommandError;
 use crate::config::ByteSize;
@@ -20,6 +19,7 @@ use crate::host::arguments::{ClusterArgument, GlobalArguments};
 use crate::host::space::FileSystem;
 use crate::host::{file_error, systemd};
 use crate::output::{Output, sanitize};
+use crate::status::results::{PrintedReport, SavedReport};
 use crate::{clock, paths};
 
 /// Timeout for collecting each section.
@@ -108,9 +108,12 @@ pub(crate) fn run(
             .and_then(|()| file.sync_all())
             .map_err(file_error("write", out.display()))?;
         output.line(&format!("{} is ready to be read and sent", out.display()));
-        output.result(json!({ "report": out, "bytes": text.len() }));
+        output.result(SavedReport {
+            report: out,
+            bytes: text.len(),
+        });
     } else if output.is_json() {
-        output.result(json!({ "report": text }));
+        output.result(PrintedReport { report: text });
     } else {
         output.raw(&text);
     }

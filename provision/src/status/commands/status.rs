@@ -22,6 +22,7 @@ use crate::host::{RealHost, state_file, systemd};
 use crate::output::{Output, StepEvent};
 use crate::paths::{APPLIED_CONFIG, SERVER_UNIT, STATE_FILE};
 use crate::status::render::{HostStatus, cluster};
+use crate::status::results::{ClusterStatusResult, StatusWithoutConfiguration};
 use crate::{clock, pki};
 
 /// How long a host may take to report. Its slowest request, the listing of the archive, gives up after a minute.
@@ -79,7 +80,7 @@ pub(crate) fn run(
     if let Some(further) = status.diagnosis.further() {
         output.line(&format!("\n{further}"));
     }
-    output.result(json!(status.result()));
+    output.result(status.result());
     Ok(status.diagnosis.exit())
 }
 
@@ -139,7 +140,11 @@ fn show_without_configuration(error: &CommandError, output: &Output) -> Exit {
     let member = Member::observed(&pki::host_name(), observation.clone());
     let diagnosis = Situation::new(None, vec![member]).diagnose_with_claims();
     output.line(&diagnosis.headline());
-    output.result(json!({ "healthy": false, "diagnosis": diagnosis.json(), "observation": observation }));
+    output.result(StatusWithoutConfiguration {
+        healthy: false,
+        diagnosis: diagnosis.json(),
+        observation,
+    });
     diagnosis.exit()
 }
 
@@ -152,7 +157,10 @@ fn show_cluster(file: &Path, arguments: &StatusArguments, output: &Output) -> Re
     let diagnosis = situation.diagnose_with_claims();
     if output.is_json() {
         let hosts = relay_events(replies, output);
-        output.result(json!({ "hosts": hosts, "diagnosis": diagnosis.json() }));
+        output.result(ClusterStatusResult {
+            hosts,
+            diagnosis: diagnosis.json(),
+        });
         return Ok(diagnosis.exit());
     }
 

@@ -1,21 +1,19 @@
-//! Collects the metrics from recorded files and from the present state of the host.
+//! Turns the host's report into metrics, and adds the records of the jobs that the diagnosis does not read.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::exposition::MetricsPage;
 use crate::checks::{self, ClockSync};
 use crate::client::Alarm;
 use crate::command::CommandError;
 use crate::config::Spec;
-use crate::diagnosis::observation::Conditions;
+use crate::diagnosis::observation::{Conditions, MonitoredFile, Observed};
 use crate::diagnosis::{Finding, Observation};
 use crate::exit_code::Exit;
 use crate::host::maintenance;
-use crate::host::maintenance::RunHistory;
-use crate::host::space::FileSystem;
-use crate::pki::expiry::first_to_expire;
-use crate::{backup, paths};
+use crate::host::maintenance::{RunHistory, relocate};
+use crate::paths;
 
 /// The inputs from which the metrics are collected.
 #[derive(Debug)]
@@ -60,8 +58,8 @@ pub(crate) struct CollectorError {
 /// Collects all metrics of the host.
 pub(crate) fn collect(sources: &MetricSources<'_>, observed: &ObservedState) -> CollectedMetrics {
     let mut page = MetricsPage::default();
-    let mut errors = certificates(sources, &mut page);
     let observation = &observed.observation;
+    let mut errors = certificates(observation, &mut page);
     if let Some(signer) = &observation.extended.signer {
         page.set("holdfast_cert_renewable", flag(signer.is_ok()));
     }
@@ -71,14 +69,14 @@ pub(crate) fn collect(sources: &MetricSources<'_>, observed: &ObservedState) -> 
         prefixes(&response.conditions, &mut page);
     }
     let parts = [
-        ("backup", backups(sources, &mut page)),
+        ("backup", backups(observation, &mut page)),
         ("archive", archive(sources, &mut page)),
-        ("defrag", defrag(sources, &mut page)),
-        ("drill", drill(sources, &mut page)),
+        ("defrag", defrag(sources, observation, &mut page)),
+        ("drill", drill(sources, observation, &mut page)),
         ("config", config(observation, &mut page)),
         ("check", checks(sources, &mut page)),
         ("alarms", alarms(observation, &mut page)),
-        ("disk", disk(sources, &mut page)),
+        ("disk", disk(sources, observation, &mut page)),
         ("clock", clock(observed, &mut page)),
     ];
     for (part, read) in parts {
@@ -130,11 +128,15 @@ fn findings(findings: &[Finding], page: &mut MetricsPage) {
 }
 
 /// Collects the certificate metrics. A separate metric reports unreadable files.
-fn certificates(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Vec<CollectorError> {
+fn certificates(observation: &Observation, page: &mut MetricsPage) -> Vec<CollectorError> {
     let mut errors = Vec::new();
-    for (role, path) in &sources.spec.alerts.certificates {
+    for MonitoredFile {
+        role,
+        path,
+        first_to_expire: read,
+    } in &observation.local.monitored_files
+    {
         let labels = [("file", path.as_str()), ("role", role)];
-        let read = first_to_expire(path.as_path());
         page.set_labelled("holdfast_cert_readable", &labels, flag(read.is_ok()));
         match read {
             Ok(validity) => {
@@ -153,32 +155,28 @@ fn certificates(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Vec<Coll
     errors
 }
 
-fn backups(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), CommandError> {
-    if !sources.spec.backup.enabled {
+fn backups(observation: &Observation, page: &mut MetricsPage) -> Result<(), CommandError> {
+    let Some(backups) = &observation.backups else {
         return Ok(());
-    }
+    };
     let names = RunMetricNames {
         last_run: "holdfast_backup_last_run_seconds",
         result: "holdfast_backup_result",
         deferred: "holdfast_backup_deferred_runs",
     };
-    runs(sources, paths::BACKUP_RUNS, &names, page)?;
-    let local = backup::LocalBackups {
-        state: sources.maintenance,
-        ..backup::LocalBackups::configured(sources.spec)
-    };
-    let backups = local.own_or_named()?;
-    page.set("holdfast_backups", backups.len() as f64);
-    if let Some(newest) = backups.last() {
-        page.set_integer("holdfast_backup_last_success_seconds", newest.unix_seconds());
-        page.set_integer("holdfast_backup_size_bytes", newest.size);
+    runs(record(observation.local.backup_runs.as_ref())?, &names, page);
+    let newest = backups.newest.as_ref().map_err(CommandError::failed)?;
+    page.set("holdfast_backups", backups.count as f64);
+    if let Some(newest) = newest {
+        page.set_integer("holdfast_backup_last_success_seconds", newest.unix_seconds);
+        page.set_integer("holdfast_backup_size_bytes", newest.size.bytes());
         page.set_integer("holdfast_backup_revision", newest.revision);
-        page.set("holdfast_backup_verified", flag(newest.verified));
+        page.set("holdfast_backup_verified", flag(newest.is_verified));
     }
     Ok(())
 }
 
-fn defrag(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), CommandError> {
+fn defrag(sources: &MetricSources<'_>, observation: &Observation, page: &mut MetricsPage) -> Result<(), CommandError> {
     if !sources.spec.defrag.enabled {
         return Ok(());
     }
@@ -187,12 +185,12 @@ fn defrag(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), Com
         result: "holdfast_defrag_result",
         deferred: "holdfast_defrag_deferred_runs",
     };
-    let runs = runs(sources, paths::DEFRAG_RUNS, &names, page)?;
-    if let Some(success) = runs.and_then(|runs| runs.last_success) {
+    let history = maintenance::last_runs(&relocate(sources.maintenance, paths::DEFRAG_RUNS))?;
+    runs(history.as_ref(), &names, page);
+    if let Some(success) = history.and_then(|runs| runs.last_success) {
         page.set_integer("holdfast_defrag_last_success_seconds", success);
     }
-    let last = maintenance::last_defrag(&relocate(sources.maintenance, paths::DEFRAG_HISTORY))?;
-    if let Some(last) = last {
+    if let Some(last) = record(observation.last_defrag.as_ref())? {
         let freed = last.size_before.saturating_sub(last.size_after);
         let seconds = last.took_ms as f64 / 1000.0;
         page.set_integer("holdfast_defrag_freed_bytes", freed);
@@ -208,13 +206,7 @@ struct RunMetricNames {
     deferred: &'static str,
 }
 
-fn runs(
-    sources: &MetricSources<'_>,
-    path: &str,
-    names: &RunMetricNames,
-    page: &mut MetricsPage,
-) -> Result<Option<RunHistory>, CommandError> {
-    let runs = maintenance::last_runs(&relocate(sources.maintenance, path))?;
+fn runs(runs: Option<&RunHistory>, names: &RunMetricNames, page: &mut MetricsPage) {
     if let Some(runs) = runs {
         page.set_integer(names.last_run, runs.last_run);
         page.set(names.deferred, f64::from(runs.deferred));
@@ -222,7 +214,11 @@ fn runs(
             page.set(names.result, f64::from(result));
         }
     }
-    Ok(runs)
+}
+
+/// A record of the report, if there is one.
+fn record<T>(observed: Option<&Observed<T>>) -> Result<Option<&T>, CommandError> {
+    observed.map(Result::as_ref).transpose().map_err(CommandError::failed)
 }
 
 fn archive(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), CommandError> {
@@ -238,10 +234,10 @@ fn archive(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), Co
     Ok(())
 }
 
-fn drill(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), CommandError> {
+fn drill(sources: &MetricSources<'_>, observation: &Observation, page: &mut MetricsPage) -> Result<(), CommandError> {
     // The last run of a drill that was disabled since would only grow older.
     let last = if sources.spec.drill.enabled {
-        backup::last_drill(&relocate(sources.maintenance, paths::DRILL_VERDICT))?
+        record(observation.local.last_drill.as_ref())?
     } else {
         None
     };
@@ -328,13 +324,15 @@ fn prefixes(conditions: &Conditions, page: &mut MetricsPage) {
     }
 }
 
-fn disk(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), CommandError> {
+fn disk(sources: &MetricSources<'_>, observation: &Observation, page: &mut MetricsPage) -> Result<(), CommandError> {
     let data_dir = sources.spec.data_dir.as_path();
     let database = data_dir.join("member/snap/db");
     if let Ok(metadata) = std::fs::metadata(database) {
         page.set_integer("holdfast_database_bytes", metadata.len());
     }
-    let available = FileSystem::of(data_dir)?.available.bytes();
+    let disk = observation.disks.iter().find(|disk| Path::new(&disk.dir) == data_dir);
+    let unknown = || CommandError::failed(format!("the file system of {} cannot be measured", data_dir.display()));
+    let available = disk.ok_or_else(unknown)?.available.bytes();
     page.set_integer("holdfast_data_available_bytes", available);
     Ok(())
 }
@@ -352,11 +350,6 @@ fn clock(observed: &ObservedState, page: &mut MetricsPage) -> Result<(), Command
     Ok(())
 }
 
-/// The path in `dir` that has the same file name as `path`.
-fn relocate(dir: &Path, path: &str) -> PathBuf {
-    dir.join(Path::new(path).file_name().unwrap_or_default())
-}
-
 fn flag(is: bool) -> f64 {
     f64::from(u8::from(is))
 }
@@ -366,9 +359,9 @@ mod tests {
     use super::*;
     use crate::config;
     use crate::config::MemberId;
-    use crate::diagnosis::Situation;
     use crate::diagnosis::observation::{Budget, Drift, FillingPrefix};
     use crate::diagnosis::tests::{healthy_host, response_of};
+    use crate::diagnosis::{Observer, Situation};
     use crate::membership::repair::LastRepair;
     use crate::pki::expiry::tests::certificate;
     use crate::status::metrics::METRICS;
@@ -462,7 +455,19 @@ mod tests {
                 preflight: &self.dir.path().join("preflight"),
                 now: 1_769_824_800,
             };
-            collect(&sources, &self.observed)
+            let files = Observer::new(&self.spec).observe_files(sources.maintenance, sources.now);
+            let observed = ObservedState {
+                observation: Observation {
+                    disks: files.disks,
+                    backups: files.backups,
+                    last_defrag: files.last_defrag,
+                    local: files.local,
+                    ..self.observed.observation.clone()
+                },
+                findings: self.observed.findings.clone(),
+                ..self.observed
+            };
+            collect(&sources, &observed)
         }
     }
 

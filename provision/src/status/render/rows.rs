@@ -1,13 +1,11 @@
 //! The rows and the JSON result of `provision status` on a host.
 
 use provision_base::text::pluralize;
-use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::HostStatus;
 use crate::client::MemberHealth;
 use crate::config::ByteSize;
-use crate::diagnosis::DiagnosisJson;
 use crate::diagnosis::observation::{Conditions, Observed, Response, Unit};
 use crate::diagnosis::{Observation, State};
 use crate::host::maintenance::describe_last_reclaim;
@@ -15,24 +13,11 @@ use crate::host::render::REPAIR_TIMER;
 use crate::maintenance::fragmentation;
 use crate::output::{StepEvent, StepStatus};
 use crate::paths::SERVER_UNIT;
+use crate::status::results::StatusResult;
 use crate::version;
 
 /// More clients than this are summarized.
 const CLIENT_ROWS_MAX: usize = 10;
-
-/// The first two keys are null on a host without systemd.
-#[derive(Serialize)]
-pub(in crate::status) struct StatusResult<'a> {
-    in_sync: Option<bool>,
-    units: Option<bool>,
-    healthy: bool,
-    conditions_healthy: bool,
-    cluster_healthy: bool,
-    archive_healthy: bool,
-    slow_disks: Vec<String>,
-    diagnosis: DiagnosisJson,
-    observation: &'a Observation,
-}
 
 impl HostStatus {
     pub(in crate::status) fn rows(&self) -> Vec<StepEvent<Value>> {
@@ -58,36 +43,49 @@ impl HostStatus {
         rows.rows
     }
 
-    pub(in crate::status) fn result(&self) -> StatusResult<'_> {
-        let (observation, rows) = (self.observation(), self.rows());
-        let are_ok = |phases: &[&str]| {
-            rows.iter()
-                .all(|row| row.status == StepStatus::Ok || !phases.contains(&row.phase.as_str()))
+    pub(in crate::status) fn result(&self) -> StatusResult {
+        let observation = self.observation();
+        let extended = &observation.extended;
+        let has_drift = extended
+            .drift
+            .as_ref()
+            .is_some_and(|drift| !drift.as_ref().is_ok_and(|drift| drift.describe().is_none()));
+        let is_refusing_or_damaged = |conditions: &Conditions| {
+            conditions.damage.is_some()
+                || !conditions.differing_members.is_empty()
+                || conditions.filling.iter().any(|prefix| prefix.is_refused)
         };
-        let mut filling = observation
-            .response()
-            .into_iter()
-            .flat_map(|response| &response.conditions.filling);
         StatusResult {
-            in_sync: observation.units.is_some().then(|| are_ok(&["config", "upgrade"])),
+            in_sync: observation
+                .units
+                .is_some()
+                .then_some(!has_drift && extended.pending_version.is_none()),
             units: observation
                 .units
                 .as_ref()
                 .map(|units| units.is_ok() && observation.units().all(Unit::is_as_wanted)),
-            healthy: are_ok(&["member"]),
-            conditions_healthy: are_ok(&["scrub"])
-                && observation.damage_to_repair().is_none()
-                && !filling.any(|prefix| prefix.is_refused),
-            cluster_healthy: are_ok(&["cluster"]),
-            archive_healthy: are_ok(&["bucket", "archive"]),
+            healthy: observation
+                .probe
+                .as_ref()
+                .is_none_or(|probe| probe.health() == MemberHealth::Healthy),
+            conditions_healthy: observation.damage_to_repair().is_none()
+                && !observation
+                    .response()
+                    .is_some_and(|response| is_refusing_or_damaged(&response.conditions)),
+            cluster_healthy: self.probes().len() <= 1 || self.do_all_respond_with_leader(),
+            archive_healthy: extended.bucket.iter().chain(&extended.archive).all(Result::is_ok),
             slow_disks: self
                 .diagnosis
                 .find(State::SlowDisk)
                 .map(|finding| finding.hosts.clone())
                 .unwrap_or_default(),
             diagnosis: self.diagnosis.json(),
-            observation,
+            observation: observation.clone(),
         }
+    }
+
+    fn do_all_respond_with_leader(&self) -> bool {
+        self.leader().is_some() && self.probes().iter().all(|(_, probe)| probe.client.is_ok())
     }
 
     /// The state of the backups; an error if there is a finding about them.
@@ -379,7 +377,7 @@ impl Rows<'_> {
                 text = format!("{text}; no response from {}", silent.join(", "));
             }
             let facts = json!({ "members": probes.len(), "answering": probes.len() - silent.len(), "leader": leader });
-            self.add(silent.is_empty() && leader.is_some(), "cluster", &text, facts);
+            self.add(self.status.do_all_respond_with_leader(), "cluster", &text, facts);
         }
         if let Some(quotas) = self.status.situation.unequal_quotas() {
             self.warn("quota", &quotas);
