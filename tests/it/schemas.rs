@@ -15,7 +15,7 @@ use crate::documents::pages;
 
 /// Debian's, which has the package python3-jsonschema.
 const PYTHON: &str = "/usr/bin/python3";
-const VALIDATOR: &str = r#"
+const VALIDATOR: &str = r##"
 import json, pathlib, sys, tomllib
 import jsonschema
 
@@ -23,12 +23,16 @@ directory = pathlib.Path(sys.argv[1])
 schemas = {path.name: json.loads(path.read_text()) for path in directory.iterdir()}
 failed = False
 for name, place, text in json.loads(pathlib.Path(sys.argv[2]).read_text()):
-    value = json.loads(text if name.endswith("results.json") else json.dumps(tomllib.loads(text), default=str))
-    for error in jsonschema.Draft7Validator(schemas[name]).iter_errors(value):
+    name, _, command = name.partition("#")
+    schema = schemas[name]
+    if command:
+        schema = {**schema, "properties": {"result": {"$ref": "#/definitions/" + command}}}
+    value = json.loads(text if command else json.dumps(tomllib.loads(text), default=str))
+    for error in jsonschema.Draft7Validator(schema).iter_errors(value):
         print(f"{place}: {error.message}", file=sys.stderr)
         failed = True
 sys.exit(failed)
-"#;
+"##;
 
 /// The JSON types at each path, such as `cluster.json .hosts[].name`.
 type KeyTypes = BTreeMap<String, BTreeSet<String>>;
@@ -119,7 +123,7 @@ fn released_keys_keep_their_types() {
     golden::check_file(&path, &(Vec::from_iter(current).join("\n") + "\n"));
 }
 
-/// Each document has the name of its schema, its place for messages, and its text.
+/// Each document has the name of its schema, with `#COMMAND` for a result, its place for messages, and its text.
 fn validate(documents: &[(&str, String, String)]) -> CommandOutput {
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
     serde_json::to_writer(&file, documents).expect("written");
@@ -194,4 +198,33 @@ fn schemas_reject_what_provision_rejects() {
             cause,
         );
     }
+}
+
+#[test]
+#[ignore = "needs python3-jsonschema"]
+fn printed_results_match_the_definitions_of_their_commands() {
+    require!(Need::File("/usr/lib/python3/dist-packages/jsonschema/__init__.py"));
+    let tree = tempfile::tempdir().expect("a temporary directory");
+    let root = format!("--root={}", tree.path().display());
+    let mut documents = Vec::new();
+    for (schema, arguments) in [
+        ("results.json#explain", &["explain", "storage.quota"][..]),
+        ("results.json#init-config", &["init-config"]),
+        ("results.json#plan", &["plan", &root]),
+        ("results.json#apply", &["apply", &root, "--plan"]),
+        ("results.json#render", &["render", "--show-origin", &root]),
+    ] {
+        let printed = Command::new(provision()).arg("--json").args(arguments).output();
+        let text = String::from_utf8(printed.expect("it can be run").stdout).expect("text");
+        let last = text.lines().last().expect("a line").to_owned();
+        documents.push((schema, arguments.join(" "), last));
+    }
+    validate(&documents).success();
+
+    let wrong = [(
+        "results.json#reload",
+        "example".to_owned(),
+        r#"{"v":1,"result":{"changed":"1"}}"#.to_owned(),
+    )];
+    assert_contains(&validate(&wrong).failure(1), "example");
 }

@@ -35,8 +35,12 @@ macro_rules! schema {
         )
     };
 }
-const SCHEMAS: [(&str, &str); 2] = [schema!("provision.json"), schema!("cluster.json")];
-const BUILDER_SCHEMAS: [(&str, &str); 1] = [schema!("image.json")];
+const SCHEMAS: [(&str, &str); 3] = [
+    schema!("provision.json"),
+    schema!("cluster.json"),
+    schema!("results.json"),
+];
+const BUILDER_SCHEMAS: [(&str, &str); 2] = [schema!("image.json"), schema!("image-results.json")];
 
 /// All files of the package for hosts, in no particular order.
 pub(crate) fn files(program: &clap::Command) -> Result<Vec<PackagedFile>, RenderError> {

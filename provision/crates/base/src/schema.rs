@@ -25,8 +25,6 @@ pub trait CommandResult: Serialize {}
 
 impl<T: CommandResult> CommandResult for &T {}
 
-impl CommandResult for Value {}
-
 /// One type of result.
 pub struct ResultType {
     /// The commands that print it, as the words after `provision`.
@@ -41,7 +39,6 @@ macro_rules! command_results {
         $(impl $crate::schema::CommandResult for $result {})*
 
         #[cfg(test)]
-        #[allow(dead_code)]
         pub(crate) const RESULT_TYPES: &[$crate::schema::ResultType] = &[$($crate::schema::ResultType {
             commands: &[$($command),+],
             schema: schemars::SchemaGenerator::subschema_for::<$result>,

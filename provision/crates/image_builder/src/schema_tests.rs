@@ -19,8 +19,8 @@ fn schemas_of_the_builder_are_current() {
     settings["description"] = image["properties"]["settings"]["description"].take();
     image["properties"]["settings"] = settings;
 
-    let schemas: [(&str, Value); 1] = [("image.json", image)];
-    for (name, schema) in schemas {
+    let results = schema::of_results("The results of the image builder", &[crate::RESULT_TYPES]);
+    for (name, schema) in [("image.json", image), ("image-results.json", results)] {
         golden::check_file(&dir.join(name), &format!("{schema:#}\n"));
     }
 }
