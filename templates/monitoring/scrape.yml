@@ -1,6 +1,8 @@
 # Paths are relative to this file.
 scrape_configs:
   - job_name: "<$ members_job $>"
+    # Grafana assumes this interval. With Prometheus' default of a minute, the dashboard's rates lack a second sample.
+    scrape_interval: 15s
     file_sd_configs:
       - files: [members.yml]
 <%- if needs_tls %>

@@ -2,8 +2,10 @@ use std::fs;
 use std::process::{Child, Command};
 use std::time::Duration;
 
+use holdfast_tests::cluster::retry;
 use holdfast_tests::curl::try_curl;
-use holdfast_tests::fixture::spawn_from_environment;
+use holdfast_tests::fixture::{PRODUCTION, block_on, spawn_from_environment};
+use holdfast_tests::member::{Member, Product};
 use holdfast_tests::ports::{free_port, free_ports};
 
 use super::*;
@@ -95,14 +97,16 @@ struct Prometheus {
 
 impl Prometheus {
     /// Runs the configuration in `dir`, with shorter intervals.
-    fn start(dir: &Path) -> Prometheus {
+    fn start_hurried(dir: &Path) -> Prometheus {
         let file = dir.join("prometheus.yml");
         let config = fs::read_to_string(&file).expect("the configuration");
-        fs::write(
-            &file,
-            config + "global: { scrape_interval: 1s, evaluation_interval: 1s }\n",
-        )
-        .expect("written");
+        let config = config.replace("scrape_interval: 15s", "scrape_interval: 1s");
+        fs::write(&file, config + "global: { evaluation_interval: 1s }\n").expect("written");
+        Prometheus::start(dir)
+    }
+
+    fn start(dir: &Path) -> Prometheus {
+        let file = dir.join("prometheus.yml");
         let address = format!("127.0.0.1:{}", free_port());
         let process = Command::new("prometheus")
             .arg(format!("--config.file={}", file.display()))
@@ -113,12 +117,17 @@ impl Prometheus {
         Prometheus { process, address }
     }
 
-    fn instances(&self, query: &str) -> Option<String> {
+    fn samples(&self, query: &str) -> Option<Vec<serde_json::Value>> {
         let url = format!("http://{}/api/v1/query", self.address);
         let response = try_curl(&["--data-urlencode", &format!("query={query}"), &url])?;
         let body: serde_json::Value = serde_json::from_slice(&response.body).ok()?;
-        let samples = body["data"]["result"].as_array()?.iter();
+        body["data"]["result"].as_array().cloned()
+    }
+
+    fn instances(&self, query: &str) -> Option<String> {
+        let samples = self.samples(query)?;
         let mut names: Vec<&str> = samples
+            .iter()
             .filter_map(|sample| sample["metric"]["instance"].as_str())
             .collect();
         names.sort_unstable();
@@ -171,7 +180,7 @@ fn prometheus_scrapes_members_and_follows_the_hosts() {
     ];
     let hosts = listeners.map(|(name, metrics)| host(name, "127.0.0.1", &settings(&metrics)));
     deploy(dir, &hosts[..3]);
-    let prometheus = Prometheus::start(dir);
+    let prometheus = Prometheus::start_hurried(dir);
     wait_until_healthy(&mut member, &spec);
     prometheus.wait_for_instances("etcd_server_has_leader == 1", "a b c");
 
@@ -180,5 +189,60 @@ fn prometheus_scrapes_members_and_follows_the_hosts() {
     prometheus.wait_for_instances(
         "ALERTS{alertname='EtcdProcessDown', holdfast_cluster='holdfast-cluster'}",
         "down",
+    );
+}
+
+/// Grafana's `$__rate_interval` in the dashboard's default view: four times the scrape interval that it assumes.
+const GRAFANA_RATE_INTERVAL: &str = "1m";
+
+#[test]
+#[ignore = "waits for two scrapes"]
+fn every_rate_of_the_dashboard_has_data_in_the_default_window_of_grafana() {
+    prerequisites::require!("prometheus", "curl");
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let dir = dir.path();
+    let fixture = PRODUCTION.plaintext("the test above has TLS");
+    let cluster = block_on(fixture.cluster(&[Product::Holdfast; 3], &[]));
+    let scraped = |(number, member): (usize, &Member)| {
+        let settings = format!("listen.metrics = ['{}']", member.url());
+        host(&format!("n{number}"), "127.0.0.1", &settings)
+    };
+    deploy(dir, &Vec::from_iter(cluster.members.iter().enumerate().map(scraped)));
+    let prometheus = Prometheus::start(dir);
+
+    let text = fs::read_to_string(dir.join("dashboard.json")).expect("the dashboard");
+    let dashboard: serde_json::Value = serde_json::from_str(&text).expect("JSON");
+    let panels = dashboard["panels"].as_array().expect("panels").iter();
+    let rates: Vec<String> = panels
+        .filter_map(|panel| panel["targets"].as_array())
+        .flatten()
+        .filter_map(|target| target["expr"].as_str())
+        // This counter appears with the first failure.
+        .filter(|query| query.contains("$__rate_interval") && !query.contains("peer_sent_failures"))
+        .map(|query| {
+            let query = query.replace("$job", ".*").replace("$environment", ".*");
+            query.replace("$__rate_interval", GRAFANA_RATE_INTERVAL)
+        })
+        .collect();
+    assert!(rates.len() > 20, "{rates:?}");
+
+    let empty = || {
+        let is_empty = |query: &&String| prometheus.samples(query).is_none_or(|samples| samples.is_empty());
+        Vec::from_iter(rates.iter().filter(is_empty))
+    };
+    let has_data = || {
+        // Two graphs show only the calls and the errors that occur.
+        block_on(async {
+            let client = cluster.members[0].client();
+            retry(async || client.put("key", "value").await).await;
+            client.put("", "value").await.expect_err("a key is required");
+        });
+        std::thread::sleep(Duration::from_secs(5));
+        empty().is_empty().then_some(())
+    };
+    assert!(
+        clock::wait_for(Duration::from_secs(120), has_data).is_some(),
+        "{:#?}",
+        empty()
     );
 }
