@@ -169,7 +169,6 @@ mod tests {
 
     use super::*;
     use crate::checks::Verdict;
-    use crate::command::CommandError;
     use crate::maintenance::commands::update_os::UpdateResult;
     use crate::pki::results::CreatedToken;
 
@@ -228,7 +227,7 @@ mod tests {
                 exit: Exit::Failed,
                 ..outcome(stdout)
             };
-            CommandError::from(failed.success().expect_err("it has failed"))
+            failed.success().expect_err("it has failed")
         };
         let new = error_of(r#"{"error":"full; see: df","cause":"full","hints":[{"text":"see","command":["df"]}]}"#);
         assert_eq!(new.cause().to_string(), "n1: full");
