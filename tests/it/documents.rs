@@ -105,6 +105,7 @@ const SYSTEM_PROGRAMS: &[&str] = &[
     "gpg",
     "gpgv",
     "journalctl",
+    "jq",
     "kubeadm",
     "networkctl",
     "openssl",

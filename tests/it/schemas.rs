@@ -189,6 +189,7 @@ fn schemas_reject_what_provision_rejects() {
     for (schema, text, cause) in [
         ("provision.json", "storage.qouta = '2GiB'", "qouta"),
         ("provision.json", "backup.enabled = 'yes'", "boolean"),
+        ("provision.json", "profile = 'production'", "['dev', 'prod']"),
         ("cluster.json", "cluster.mode = 'static'", "mode"),
         ("cluster.json", "[[hosts]]\nname = 'db-1'", "address"),
         ("image.json", "name = 'own'\nsettings.storage.quota = 2", "string"),

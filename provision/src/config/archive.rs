@@ -17,8 +17,11 @@ const KEEP_SECONDS: u64 = 7 * 24 * 3600;
     expecting = "a table such as { enabled = true, interval = \"10s\", keep = \"7d\" }"
 )]
 pub(crate) struct RawArchive {
+    /// Whether the log is archived, so that any second can be restored.
     enabled: Option<bool>,
+    /// How often new entries are written to the archive.
     interval: Option<Spanned<TimeSpan>>,
+    /// How far back the archive reaches.
     keep: Option<Spanned<TimeSpan>>,
 }
 

@@ -153,7 +153,9 @@ pub(crate) struct RawStorage {
 )]
 pub(crate) struct RawCompaction {
     pub(crate) mode: Option<CompactionMode>,
+    /// With the mode periodic: how long history is kept.
     pub(crate) retention: Option<TimeSpan>,
+    /// With the mode revision: how many revisions are kept.
     pub(crate) revisions: Option<u64>,
 }
 
@@ -220,8 +222,11 @@ pub(crate) struct RawBackup {
     expecting = "a table such as { hourly = 24, daily = 7, weekly = 4 }"
 )]
 pub(crate) struct RawRetention {
+    /// The number of hours of which the newest backup is kept.
     pub(crate) hourly: Option<u32>,
+    /// The number of days of which the newest backup is kept.
     pub(crate) daily: Option<u32>,
+    /// The number of weeks of which the newest backup is kept.
     pub(crate) weekly: Option<u32>,
 }
 
@@ -255,8 +260,11 @@ pub(crate) struct RawPreflight {
     expecting = "a table such as { name = \"disk.fsync_p99\", reason = \"...\" }"
 )]
 pub(crate) struct RawSkip {
+    /// The name of the check.
     pub(crate) name: Spanned<String>,
+    /// Why it is skipped.
     pub(crate) reason: Spanned<String>,
+    /// The last day on which it is skipped, without quotation marks.
     pub(crate) until: Option<Day>,
 }
 

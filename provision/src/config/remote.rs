@@ -21,18 +21,28 @@ const RECIPIENTS_MAX: usize = 20;
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawRemote {
     kind: RemoteKind,
+    /// The URL of the store.
     endpoint: Option<Spanned<String>>,
+    /// The name of the bucket, or of the container at Azure.
     bucket: Spanned<String>,
+    /// The path in the bucket below which the backups are stored.
     prefix: Option<Spanned<String>>,
+    /// The region of an S3 bucket.
     region: Option<Spanned<String>>,
     credentials: KeySource,
+    /// The profile in a credentials file of S3. By default the one named default.
     profile: Option<Spanned<String>>,
+    /// The certificate of a private CA that the store uses.
     ca_file: Option<AbsolutePath>,
+    /// Whether the bucket's name is a part of the host name, instead of the path.
     #[serde(default)]
     virtual_host: bool,
+    /// The URL of an HTTP proxy.
     proxy: Option<Spanned<String>>,
+    /// Public keys of age. Only the owners of their identities can read the backups.
     #[serde(default)]
     encrypt_to: Vec<Spanned<String>>,
+    /// The key that decrypts backups, which the restore drill needs: a path, or credential:NAME.
     identity: Option<SecretSource>,
 }
 

@@ -101,7 +101,10 @@ pub fn of_results(title: &str, features: &[&[ResultType]]) -> Value {
 pub fn of_toml<T: JsonSchema>(title: &str) -> Value {
     let settings = SchemaSettings::draft07().with(|settings| settings.inline_subschemas = true);
     let generator = settings
-        .with_transform(RecursiveTransform(remove_null))
+        .with_transform(RecursiveTransform(|schema: &mut Schema| {
+            remove_null(schema);
+            list_choices(schema);
+        }))
         .into_generator();
     let mut schema = generator.into_root_schema_for::<T>().to_value();
     schema["title"] = title.into();
@@ -122,5 +125,29 @@ fn remove_null(schema: &mut Schema) {
     }
     if schema.get("default") == Some(&Value::Null) {
         schema.remove("default");
+    }
+}
+
+/// An editor names the allowed values in its error only if they are in `enum`.
+fn list_choices(schema: &mut Schema) {
+    if let Some(Value::Array(choices)) = schema.get("anyOf")
+        && let [Value::Object(only)] = &choices[..]
+    {
+        let only = only.clone();
+        schema.remove("anyOf");
+        for (keyword, value) in only {
+            schema.ensure_object().entry(keyword).or_insert(value);
+        }
+    }
+
+    if let Some(Value::Array(choices)) = schema.get("oneOf")
+        && choices.iter().all(|choice| choice["const"].is_string())
+    {
+        let all = |keyword| Value::from_iter(choices.iter().map(|choice: &Value| choice[keyword].clone()));
+        let (values, descriptions) = (all("const"), all("description"));
+        schema.remove("oneOf");
+        schema.insert("type".to_owned(), "string".into());
+        schema.insert("enum".to_owned(), values);
+        schema.insert("x-taplo".to_owned(), json!({ "docs": { "enumValues": descriptions } }));
     }
 }
