@@ -206,6 +206,9 @@ fn schemas_reject_what_provision_rejects() {
 fn printed_results_match_the_definitions_of_their_commands() {
     require!(Need::File("/usr/lib/python3/dist-packages/jsonschema/__init__.py"));
     let tree = tempfile::tempdir().expect("a temporary directory");
+    let settings = tree.path().join("etc/holdfast");
+    fs::create_dir_all(&settings).expect("created");
+    fs::write(settings.join("provision.toml"), "schema = 1\n").expect("written");
     let root = format!("--root={}", tree.path().display());
     let mut documents = Vec::new();
     for (schema, arguments) in [

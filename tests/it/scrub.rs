@@ -342,10 +342,7 @@ async fn etcd_member_with_fewer_revisions_is_reported() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
 async fn healthy_etcd_members_are_not_reported_through_deletions_compactions_and_restarts() {
-    for release in [EtcdVersion::V3_4, EtcdVersion::V3_5, EtcdVersion::V3_7] {
-        if !prerequisites::has(release) {
-            continue;
-        }
+    for release in prerequisites::available([EtcdVersion::V3_4, EtcdVersion::reference()]) {
         let mut cluster = one_member_among(release, &["--scrub-interval=100ms"]).await;
         let client = cluster.members[0].client();
         for round in 0..12 {
