@@ -28,13 +28,13 @@ jobs:
       # An estimate for the builds, toolchains and images of one slice.
       FREE_GIB_MIN: 25
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The test of an upgrade builds the previous release.
           fetch-depth: 0
           persist-credentials: false
       # It installs kubeadm and cargo-deny. The setups of tests/jobs.toml install everything else.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -48,7 +48,7 @@ jobs:
           done
       - name: Restore the results of the last slice
         id: results
-        uses: actions/cache/restore@v4
+        uses: actions/cache/restore@v5
         with:
           path: target/test-results/test-release.jsonl
           key: results-${{ github.run_id }}-${{ github.run_attempt }}
@@ -60,7 +60,7 @@ jobs:
           make test-release MINUTES=120
       - name: Save the results for the next slice
         if: always() && steps.results.outcome == 'success'
-        uses: actions/cache/save@v4
+        uses: actions/cache/save@v5
         with:
           path: target/test-results/test-release.jsonl
           key: ${{ steps.results.outputs.cache-primary-key }}
@@ -69,7 +69,7 @@ jobs:
         run: df --human-readable . /var/tmp
       - name: Keep the results and the logs
         if: always()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: test-results
           path: target/test-results

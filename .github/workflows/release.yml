@@ -22,10 +22,10 @@ jobs:
       # rust-toolchain.toml would select the newest release.
       RUSTUP_TOOLCHAIN: "1.95"
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -45,7 +45,7 @@ jobs:
       - name: Set up a host with Ubuntu 24.04
         run: make BUILD=published test-host SUITE=noble
       - name: Keep the directory
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: site
           path: target/site
