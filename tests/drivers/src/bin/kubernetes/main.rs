@@ -39,7 +39,7 @@ const LOAD_SECONDS_MORE: u64 = 420;
 #[derive(clap::Parser)]
 struct Options {
     /// The releases of Kubernetes
-    #[arg(long, value_delimiter = ',', default_value = "1.37.3,1.36.8")]
+    #[arg(long, value_delimiter = ',', default_values = include_str!("../../../../kubernetes/releases").lines())]
     releases: Vec<String>,
     /// Sizes of the clusters under faults; without a value, only the runaways are tested
     #[arg(long, num_args = 0.., value_delimiter = ',', default_value = "1,3")]
