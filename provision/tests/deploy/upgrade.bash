@@ -42,7 +42,7 @@ bucket_shows() {
 
 previous_release_is_upgraded_under_load() {
     local version
-    PREVIOUS_PACKAGE=${PREVIOUS_PACKAGE:-$(previous_package)}
+    PREVIOUS_PACKAGE=$(previous_package)
     mkdir "$WORK/current"
     mv "$HOME_DIR"/holdfast_*.deb "$WORK/current"
     version=$(dpkg-deb --field "$WORK"/current/*.deb Version)

@@ -495,9 +495,9 @@ expect_refusal_without_data() {
     expect 1 "" "$1" test -e /var/lib/holdfast/member/snap/db
 }
 
-# previous_package: prints the path of the previous release's package.
+# previous_package: prints the path of the previous release's package. PREVIOUS_PACKAGE names that of another release.
 previous_package() {
-    compgen -G "$TOP/target/previous-release/deb/holdfast_*.deb" ||
+    compgen -G "${PREVIOUS_PACKAGE:-$TOP/target/previous-release/deb/holdfast_*.deb}" ||
         fail "the previous release is missing; run tests/tools/build-previous-release"
 }
 
