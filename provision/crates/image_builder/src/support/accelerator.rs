@@ -84,7 +84,9 @@ impl Accelerator {
     pub(crate) fn arguments(self, architecture: Architecture) -> [&'static str; 4] {
         match self {
             Self::Kvm => ["-accel", "kvm", "-cpu", "host"],
-            Self::Tcg => ["-accel", "tcg,thread=multi", "-cpu", architecture.emulated_cpu()],
+            // With a thread for each CPU, QEMU 7.2 can run an outdated translation of code that the guest's kernel has
+            // just patched. The kernel then panics with "Oops: int3", during an otherwise normal boot.
+            Self::Tcg => ["-accel", "tcg,thread=single", "-cpu", architecture.emulated_cpu()],
         }
     }
 
