@@ -235,8 +235,13 @@ impl Hook<'_> {
             None
         } else if has_data {
             let dir = &self.spec.data_dir;
+            let lost_settings = if Path::new(paths::CONFIG_FILE).exists() {
+                ""
+            } else {
+                " If you had a provision.toml, put it back first."
+            };
             Some(format!(
-                "nothing was started. To start the server with the data in {dir}: {bootstrap}"
+                "nothing was started.{lost_settings} To start the server with the data in {dir}: {bootstrap}"
             ))
         } else if first_boot_state::is_pending() {
             Some(format!(

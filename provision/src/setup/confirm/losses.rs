@@ -3,10 +3,11 @@
 use crate::command::guard::Loss;
 use crate::command::{CommandError, Hint};
 use crate::config::{ConfigSource, protection};
+use crate::host::facts::Facts;
 use crate::host::prepare::{Configuration, PreparedTarget};
 use crate::host::render::PKI_UNIT;
-use crate::host::state::{Sha256Hex, State};
-use crate::paths::{APPLIED_CONFIG, CONFIG_FILE, UNIT_DIR};
+use crate::host::state::Sha256Hex;
+use crate::paths::{APPLIED_CONFIG, CONFIG_FILE, PKI_DIR, UNIT_DIR};
 use crate::setup::observe::store;
 
 /// `deploy` makes the same comparison for all hosts, before it changes one.
@@ -17,17 +18,26 @@ pub(crate) fn of_settings(prepared: &PreparedTarget) -> Vec<Loss> {
     }
     let losses = match &prepared.applied {
         Some(applied) => protection::losses(&applied.spec, &wanted.spec),
-        None => protection::turned_off(&recorded_protections(&prepared.facts.state), &wanted.spec),
+        None => protection::turned_off(&recorded_protections(&prepared.facts), &wanted.spec),
     };
     losses.iter().map(|loss| loss.on("this host")).collect()
 }
 
-/// Releases up to 0.4.0 recorded none, but their record of the signer's unit shows that the host had TLS.
-fn recorded_protections(state: &State) -> Vec<String> {
-    match &state.protections {
-        Some(protections) => protections.clone(),
-        None if state.manages(&format!("{UNIT_DIR}/{PKI_UNIT}")) => vec![protection::TLS.to_owned()],
-        None => Vec::new(),
+/// The protections that the store had, on a host that has lost its applied settings.
+fn recorded_protections(facts: &Facts) -> Vec<String> {
+    let state = &facts.state;
+    if let Some(protections) = &state.protections {
+        return protections.clone();
+    }
+
+    // Releases up to 0.4.0 recorded no protections, but they did record the signer's unit.
+    let had_signer = state.manages(&format!("{UNIT_DIR}/{PKI_UNIT}"));
+    // A purge of the package removes all records, and keeps the data and the certificates.
+    let is_purged_with_certificate = state.files.is_empty() && facts.target.path(PKI_DIR).join("server.crt").exists();
+    if had_signer || is_purged_with_certificate {
+        vec![protection::TLS.to_owned()]
+    } else {
+        Vec::new()
     }
 }
 
