@@ -84,7 +84,7 @@ impl CertificateStatus {
 
 /// A row for each certificate that the host should have.
 pub(crate) fn certificate_statuses(dir: &CertDir, spec: &Spec, host: &str, now: u64) -> Vec<CertificateStatus> {
-    let mut rows = vec![bundle(dir, now)];
+    let mut rows = vec![bundle(dir, spec, now)];
     let roles = spec.tls.roles().iter();
     rows.extend(roles.map(|role| row(dir, spec, *role, host, now)));
     let of_api_server = spec.tls.api_server_certificate();
@@ -119,14 +119,19 @@ fn examine<P: IntoIterator<Item = CertificateProblem>>(
     (None, vec![problem])
 }
 
-fn bundle(dir: &CertDir, now: u64) -> CertificateStatus {
+fn bundle(dir: &CertDir, spec: &Spec, now: u64) -> CertificateStatus {
     let (leaf, problems) = examine(dir.bundle(), |leaf| validity_problem(leaf, now));
+    let renewal = if spec.tls.mode == TlsMode::ClusterCa {
+        "provision pki rotate-ca"
+    } else {
+        "you"
+    };
     CertificateStatus {
         path: dir.bundle_path(),
         role: "ca",
         days_left: leaf.as_ref().map(|leaf| leaf.days_left(now)),
         leaf,
-        renewal: "provision pki rotate-ca".to_owned(),
+        renewal: renewal.to_owned(),
         problems,
     }
 }
@@ -380,5 +385,8 @@ mod tests {
         assert_eq!(server(&spec("files", "a.example")).problem(), None);
         assert!(server(&spec("files", "b.example")).problem().is_some());
         assert!(server(&spec("cluster-ca", "a.example")).problem().is_some());
+
+        let rows = certificate_statuses(&dir, &spec("files", "a.example"), "n1", NOW);
+        assert!(rows.iter().all(|row| row.renewal == "you"), "{rows:?}");
     }
 }
