@@ -18,7 +18,7 @@ pub enum Exit {
     /// The work was deferred, because a lock is held or a condition is not met. The systemd units count this code as
     /// success.
     Deferred = 5,
-    /// The member does not respond, or reports that it is unhealthy.
+    /// The member or the cluster is not healthy.
     Unhealthy = 6,
     /// Part of the work is done; the next run resumes it.
     PartlyDone = 7,

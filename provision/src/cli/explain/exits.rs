@@ -15,7 +15,7 @@ pub(super) fn meaning(exit: Exit) -> &'static str {
         Exit::BadConfiguration => "the configuration or the command line is invalid; nothing was changed",
         Exit::ChangesPending => "changes are pending, or a file was edited by hand",
         Exit::Deferred => "deferred: a lock is held, or a condition is not met",
-        Exit::Unhealthy => "a member does not respond, or reports that it is unhealthy",
+        Exit::Unhealthy => "the member or the cluster is not healthy",
         Exit::PartlyDone => "only part of the work is done",
         Exit::RefusedForSafety => "refused, because data, access or protection could be lost",
         Exit::VerificationFailed => "the result failed its verification",
@@ -52,7 +52,7 @@ fn what_to_do(exit: Exit) -> &'static str {
             "Nothing is broken, and the systemd units count this code as success. Run the command later, or wait for the timer. The message names the holder of the lock or the condition."
         }
         Exit::Unhealthy => {
-            "systemctl status holdfast, journalctl -u holdfast -n 50. In a cluster a member is healthy once it has a leader: check that the other members run and are reachable (provision check, net.reach)."
+            "Run provision status, which names the cause and the next step. journalctl -u holdfast has the log of the server."
         }
         Exit::PartlyDone => {
             "Read which step failed, correct the cause and run the same command again: it resumes where it stopped. A repeated provision deploy --restore does not restore a second time."
