@@ -310,9 +310,10 @@ fn member_conditions(member: &Member, response: &Response) -> Vec<Finding> {
         findings.push(finding(State::Notice, cause, effect, server_log()).detail(error));
     }
     if let Some(bytes) = response.slow_disk_bytes {
-        let check = Remedy::run(shell_command!["provision", "check"]);
+        // The disk may be stalled. `provision check` would then wait for it without end.
+        let kernel_log = Remedy::run(shell_command!["journalctl", "-k"]).note("to look for errors of the disk");
         findings.push(
-            finding(State::SlowDisk, "the disk is slow", "writes may be delayed", check)
+            finding(State::SlowDisk, "the disk is slow", "writes may be delayed", kernel_log)
                 .detail(format!("{} wait for it", size(bytes))),
         );
     }
