@@ -14,5 +14,5 @@ prerm remove
 postrm purge
 remove_recorded_files
 rm -f "$installed" "$installed.part" "$unfinished"
-rmdir /usr/share/doc/holdfast/examples /usr/share/doc/holdfast /usr/lib/holdfast 2>/dev/null || true
+find /usr/share/holdfast /usr/share/doc/holdfast /usr/lib/holdfast -type d -empty -delete 2>/dev/null || true
 systemctl daemon-reload
