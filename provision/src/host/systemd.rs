@@ -3,6 +3,7 @@
 mod crashes;
 mod report;
 
+use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ const DESCRIPTION_DROP_IN: &str = "/run/systemd/system.control/holdfast.service.
 const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
 const STATE_PROPERTIES: &str = "--property=ActiveState,Result,ExecMainStatus,StatusText,NRestarts";
-const UNIT_PROPERTIES: &str = "--property=ActiveState,UnitFileState,NeedDaemonReload,MainPID";
+const UNIT_PROPERTIES: &str = "--property=Id,ActiveState,UnitFileState,NeedDaemonReload,MainPID";
 
 pub(crate) fn is_running() -> bool {
     Path::new(RUNNING_MARKER).is_dir()
@@ -55,7 +56,7 @@ fn with_root(child: Subprocess, target: &Target) -> Subprocess {
 
 pub(super) fn unit(target: &Target, name: &str) -> Result<UnitFacts, HostError> {
     match target {
-        Target::Tree(_) if !has_link(target, name) => Ok(UnitFacts::default()),
+        Target::Tree(_) if lacks_link(target, name) => Ok(UnitFacts::default()),
         Target::Tree(_) => {
             // The exit code is 1 for a disabled or missing unit.
             let finished = systemctl(target).arg("is-enabled").arg(name).run_unchecked()?;
@@ -68,14 +69,17 @@ pub(super) fn unit(target: &Target, name: &str) -> Result<UnitFacts, HostError> 
     }
 }
 
-/// Whether a directory such as `multi-user.target.wants` has an entry for the unit. Without one it cannot be enabled, so
-/// the plan for a new tree needs none of systemd's tools.
-fn has_link(target: &Target, name: &str) -> bool {
-    let mut dirs = std::fs::read_dir(target.path(crate::paths::UNIT_DIR))
-        .into_iter()
-        .flatten()
-        .flatten();
-    dirs.any(|dir| dir.path().join(name).is_symlink())
+/// Whether no directory such as `multi-user.target.wants` has an entry for the unit; false if one cannot be read. Without
+/// such an entry the unit cannot be enabled, so the plan for a new tree needs none of systemd's tools.
+fn lacks_link(target: &Target, name: &str) -> bool {
+    let is_absence = |error: std::io::Error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory);
+    match std::fs::read_dir(target.path(crate::paths::UNIT_DIR)) {
+        Ok(mut dirs) => dirs.all(|dir| {
+            let link = dir.and_then(|dir| dir.path().join(name).symlink_metadata());
+            link.is_err_and(is_absence)
+        }),
+        Err(error) => is_absence(error),
+    }
 }
 
 /// Like [`unit()`], with a single request to a running systemd.
@@ -112,8 +116,12 @@ pub(crate) fn unit_names(value: &str) -> Vec<String> {
 
 fn parse_unit(output: &str) -> UnitFacts {
     let value = |key| property(output, key);
+
+    // systemd keeps the state until its next reload, so it does not notice a link that was deleted by hand.
+    let name = value("Id");
+    let has_lost_link = name.starts_with("holdfast") && lacks_link(&Target::Live, name);
     UnitFacts {
-        enabled: value("UnitFileState") == "enabled",
+        enabled: value("UnitFileState") == "enabled" && !has_lost_link,
         active: matches!(value("ActiveState"), "active" | "activating" | "reloading"),
         ready: matches!(value("ActiveState"), "active" | "reloading"),
         needs_reload: value("NeedDaemonReload") == "yes",
