@@ -230,6 +230,7 @@ etcdctl_fault() {
     etcdctl_as_root "${words[@]}" || true
 }
 
+# etcdctl's commands for users and roles ignore its own timeout, and would wait for a member without end.
 etcdctl_as_root() {
-    CLIENT_PKI=$WORK/root-pki STATE_SECONDS=5 as_client "https://$(address db-3):2379" "$ETCD_DIR/etcdctl" "$@"
+    CLIENT_PKI=$WORK/root-pki STATE_SECONDS=5 as_client "https://$(address db-3):2379" timeout 10 "$ETCD_DIR/etcdctl" "$@"
 }
