@@ -86,7 +86,10 @@ async fn run(release: &str, members: usize, options: &Options) -> bool {
         .await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let urls: Vec<String> = cluster.members.iter().map(Member::url).collect();
-    let (_server, mut load) = start(release, dir.path(), &urls, options, Stdio::inherit());
+    let port = free_port();
+    let (_server, mut load) = start(release, dir.path(), &urls, port, options, Stdio::inherit());
+    // kube-apiserver exits if it loses its store while it creates its first objects.
+    runaway::wait_until_ready(port).await;
 
     let mut rng = random::generator(options.seed);
     let mut faults = 0;
@@ -125,7 +128,14 @@ async fn compare(release: &str, rounds: usize, options: &Options) {
         for product in products {
             let member = SINGLE.start(product).await;
             let dir = tempfile::tempdir().expect("a temporary directory");
-            let (_server, load) = start(release, dir.path(), &[member.url()], options, Stdio::piped());
+            let (_server, load) = start(
+                release,
+                dir.path(),
+                &[member.url()],
+                free_port(),
+                options,
+                Stdio::piped(),
+            );
             let before = member.cpu_time();
             let stdout = load.output();
             let took = member.cpu_time() - before;
@@ -147,9 +157,15 @@ struct Report {
 }
 
 /// Starts a kube-apiserver on this store, and the program that writes objects.
-fn start(release: &str, dir: &Path, store: &[String], options: &Options, output: Stdio) -> (KillOnDrop, KillOnDrop) {
+fn start(
+    release: &str,
+    dir: &Path,
+    store: &[String],
+    port: u16,
+    options: &Options,
+    output: Stdio,
+) -> (KillOnDrop, KillOnDrop) {
     let programs = checkout().join("target/kubernetes").join(release);
-    let port = free_port();
     let server = start_server(&programs, dir, &store.join(","), port);
     let load = Command::new(programs.join("load"))
         .args(["--server", &format!("https://127.0.0.1:{port}")])

@@ -168,6 +168,13 @@ async fn write_beside(runaway: Runaway, api: &ApiServer, cluster: &Cluster) -> R
     Err("the runaway was not refused".to_owned())
 }
 
+/// Waits until the API server on this port has finished its start.
+pub(crate) async fn wait_until_ready(port: u16) {
+    let api = ApiServer { port };
+    let ready = wait_for(|| api.call("GET", "/readyz", &Value::Null)).await;
+    ready.expect("the API server starts");
+}
+
 async fn wait_for(call: impl Fn() -> Result<(), String>) -> Result<(), String> {
     let started = Instant::now();
     loop {
