@@ -359,13 +359,12 @@ reinstall_beside_backups() {
 
 # kill_recovery PATTERN: kills `recover` and its connections after such a line of its output.
 kill_recovery() {
-    : >"$HOME_DIR/recover.out"
+    local recover="provision recover --cluster cluster.toml --confirm $CLUSTER_NAME"
+    # The reader of the output sends the signal. From outside, it could come after the last step on a busy machine.
     on operator systemd-run --quiet --collect --unit=recover --working-directory=/root \
-        sh -c "exec provision recover --cluster cluster.toml --confirm $CLUSTER_NAME >>recover.out 2>&1"
-    wait_until grep -qE "$1|^error" "$HOME_DIR/recover.out"
-    ! grep ^error "$HOME_DIR/recover.out" || fail "recover has failed"
-    on operator systemctl kill --signal=KILL recover
+        sh -c "$recover 2>&1 | { sed -uE '/$1/q' >recover.out; kill -s KILL 0; }"
     wait_for_state inactive operator recover
+    grep -qE "$1" "$HOME_DIR/recover.out" || fail "recover has ended before that line:"$'\n'"$(<"$HOME_DIR/recover.out")"
     ok "recover was killed at: $(tail -n 1 "$HOME_DIR/recover.out")"
 }
 
