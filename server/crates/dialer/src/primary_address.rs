@@ -7,10 +7,18 @@ use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
 
-/// Addresses that are reserved for documentation, so that only a default route leads there. IPv4 is first, as in etcd.
-const REMOTE_ADDRESSES: [IpAddr; 2] = [
-    IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)),
-    IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1)),
+/// Addresses that are reserved for documentation, so that only a default route leads there. Labs do assign these subnets
+/// to their hosts, so each family has one address from each such range. IPv4 is first, as in etcd.
+const REMOTE_ADDRESSES: [&[IpAddr]; 2] = [
+    &[
+        IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)),
+        IpAddr::V4(Ipv4Addr::new(198, 51, 100, 1)),
+        IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)),
+    ],
+    &[
+        IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1)),
+        IpAddr::V6(Ipv6Addr::new(0x3fff, 0xfff, 0xffff, 0, 0, 0, 0, 1)),
+    ],
 ];
 
 /// Unlike `/proc/net`, this path also exists in a unit with `ProcSubset=pid`.
@@ -44,21 +52,33 @@ enum Relation {
 ///
 /// Returns `None` if there is none, or if the process may not list the interfaces, which needs `AF_NETLINK`.
 pub fn primary_address() -> Option<IpAddr> {
-    // A host without IPv6 has no such table.
-    let transient = transient_addresses(&std::fs::read_to_string(IPV6_TABLE).unwrap_or_default());
-    let assigned: Vec<Assigned> = getifaddrs()
-        .ok()?
-        .filter_map(|found| Assigned::parse(&found, &transient))
-        .collect();
-    choose(&assigned, &source_addresses())
+    let assigned = assigned_addresses()?;
+    choose(&assigned, &source_addresses(&assigned))
 }
 
 /// Whether the host has a default route, for IPv4 or IPv6.
 pub fn has_default_route() -> bool {
-    !source_addresses().is_empty()
+    // Without the list of interfaces, the first remote address of each family is taken to be outside the host's subnets.
+    !source_addresses(&assigned_addresses().unwrap_or_default()).is_empty()
 }
 
-fn source_addresses() -> Vec<IpAddr> {
+fn assigned_addresses() -> Option<Vec<Assigned>> {
+    // A host without IPv6 has no such table.
+    let transient = transient_addresses(&std::fs::read_to_string(IPV6_TABLE).unwrap_or_default());
+    let interfaces = getifaddrs().ok()?;
+    let assigned = interfaces.filter_map(|found| Assigned::parse(&found, &transient));
+    Some(assigned.collect())
+}
+
+/// For each family, an address outside the host's subnets. The route to a subnet would take precedence over the default route.
+fn remote_addresses(assigned: &[Assigned]) -> impl Iterator<Item = IpAddr> {
+    let is_remote = |ip: &IpAddr| !assigned.iter().any(|address| address.subnet_contains(*ip));
+    REMOTE_ADDRESSES
+        .into_iter()
+        .filter_map(move |family| family.iter().copied().find(is_remote))
+}
+
+fn source_addresses(assigned: &[Assigned]) -> Vec<IpAddr> {
     let source_for = |remote: IpAddr| {
         let any = match remote {
             IpAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
@@ -70,7 +90,7 @@ fn source_addresses() -> Vec<IpAddr> {
         socket.connect((remote, 9)).ok()?;
         Some(socket.local_addr().ok()?.ip())
     };
-    REMOTE_ADDRESSES.into_iter().filter_map(source_for).collect()
+    remote_addresses(assigned).filter_map(source_for).collect()
 }
 
 /// Among equals, the first wins: the kernel lists a primary IPv4 address before the secondary ones of its subnet.
@@ -185,8 +205,7 @@ mod tests {
     use super::*;
 
     /// `addresses` is a list of `INTERFACE ADDRESS/LENGTH [down|transient]`.
-    #[track_caller]
-    fn check(addresses: &str, sources: &str, expected: Option<&str>) {
+    fn parse_assigned(addresses: &str) -> Vec<Assigned> {
         let parse = |text: &str| {
             let words: Vec<&str> = text.split([' ', '/']).collect();
             Assigned {
@@ -197,13 +216,31 @@ mod tests {
                 is_transient: words.contains(&"transient"),
             }
         };
-        let assigned: Vec<Assigned> = ["lo 127.0.0.1/8"]
+        ["lo 127.0.0.1/8"]
             .into_iter()
             .chain(addresses.split(", "))
             .map(parse)
-            .collect();
+            .collect()
+    }
+
+    #[track_caller]
+    fn check(addresses: &str, sources: &str, expected: Option<&str>) {
+        let assigned = parse_assigned(addresses);
         let sources: Vec<IpAddr> = sources.split_whitespace().map(|ip| ip.parse().unwrap()).collect();
         assert_eq!(choose(&assigned, &sources), expected.map(|ip| ip.parse().unwrap()));
+    }
+
+    #[test]
+    fn default_route_is_probed_outside_the_subnets_of_the_host() {
+        let probed = |addresses: &str| -> Vec<String> {
+            let assigned = parse_assigned(addresses);
+            remote_addresses(&assigned).map(|ip| ip.to_string()).collect()
+        };
+        assert_eq!(probed("e0 10.0.0.1/24"), ["192.0.2.1", "2001:db8:ffff::1"]);
+        assert_eq!(
+            probed("e0 192.0.2.10/24, e1 198.51.100.7/24, e1 2001:db8::1/32"),
+            ["203.0.113.1", "3fff:fff:ffff::1"]
+        );
     }
 
     #[test]
