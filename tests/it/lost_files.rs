@@ -82,7 +82,13 @@ async fn truncated_log_stops_idle_member() {
 async fn older_copy_of_log_stops_idle_member() {
     let mut member = FIXTURE.start(Product::Holdfast).await;
     let path = member.dir().data().join(FIRST_SEGMENT);
+
+    // The copy predates the process, and so each of its checks. A copy that is taken and put back between two checks can
+    // be missed, because the member may still append after it has acknowledged the put.
+    assert!(member.terminate().success());
     let older = fs::read(&path).expect("a segment");
+    member.launch();
+    member.wait_until_ready().await;
     member.client().put("key", "value").await.expect("a put");
 
     // The pause keeps the check from seeing an incomplete copy.
