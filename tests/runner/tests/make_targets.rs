@@ -108,7 +108,7 @@ const BUILT_DIST: &str = r#"
     cp "$CHECKOUT"/packaging/tools/build-dist "$CHECKOUT"/packaging/tools/write-packages packaging/tools
     ln -s amd64 target/portable/arm64
     program packaging/tools/with-toolchain 'eval "$DURING_BUILD"'
-    program target/portable/amd64/release/provision 'cd target/dist && echo >file && sha256sum file >SHA256SUMS'
+    program target/portable/amd64/release/provision 'cd target/dist && echo >a.oci.tar && sha256sum *.tar >SHA256SUMS'
     touch server/main.rs
     git init --quiet && git add server
     export SOURCE_DATE_EPOCH=0
@@ -128,7 +128,7 @@ fn published_build_is_kept_until_the_product_changes() {
         ("rm server/main.rs", "stale"),
         ("touch docs/runbook.md", "stale"),
         ("echo >>packaging/tools/build-dist", "stale"),
-        ("rm target/dist/file", "stale"),
+        ("rm target/dist/a.oci.tar", "stale"),
         ("make dist PGO=no", "stale"),
         ("DURING_BUILD='echo >server/main.rs' make dist", "stale"),
     ] {
