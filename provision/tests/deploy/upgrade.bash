@@ -59,7 +59,8 @@ previous_release_is_upgraded_under_load() {
     operate 0 '"changed":0' "provision deploy cluster.toml --json"
 }
 
-# expect_plans_are_understood QUOTA: the operator's provision learns from the hosts what a change does, and makes one.
+# expect_plans_are_understood QUOTA PACKAGE: the operator's provision learns from the hosts what a change does, and makes
+# one. PACKAGE is the older one of the operator's and the hosts'.
 expect_plans_are_understood() {
     edit "s/^name = \"db-2\"/&\nresources.nofile = 70000/"
     operate 4 "restart the member" "provision deploy cluster.toml --plan"
@@ -71,8 +72,12 @@ expect_plans_are_understood() {
 
     on db-1 systemctl disable --quiet --now holdfast-defrag.timer
     edit "s/^\(# \)\?quota = .*/quota = \"$1\"/"
-    operate 0 "apply the configuration, reload the member" "provision deploy cluster.toml"
-    said "holdfast-defrag.timer was disabled with systemctl"
+    operate 0 "apply the configuration" "provision deploy cluster.toml"
+    # Earlier releases report neither reloads nor disabled units.
+    if dpkg --compare-versions "$(dpkg-deb --field "$2" Version)" ge 0.3.0; then
+        said "apply the configuration, reload the member"
+        said "holdfast-defrag.timer was disabled with systemctl"
+    fi
     expect 0 "$1" db-2 cat /etc/holdfast/applied.toml
     on db-1 systemctl enable --quiet --now holdfast-defrag.timer
 }
@@ -80,13 +85,13 @@ expect_plans_are_understood() {
 # A colleague or a CI job may still have the previous release.
 previous_provision_changes_upgraded_hosts() {
     dpkg-deb --extract "$PREVIOUS_PACKAGE" "$WORK/operator"
-    expect_plans_are_understood 1536MiB
+    expect_plans_are_understood 1536MiB "$PREVIOUS_PACKAGE"
     dpkg-deb --extract "$WORK"/current/*.deb "$WORK/operator"
-    expect_plans_are_understood 1280MiB
+    expect_plans_are_understood 1280MiB "$WORK"/current/*.deb
 }
 
 hosts_of_the_previous_release_are_changed() {
-    expect_plans_are_understood 1GiB
+    expect_plans_are_understood 1GiB "$PREVIOUS_PACKAGE"
 }
 
 encryption_applies_after_the_upgrade() {
