@@ -160,6 +160,7 @@ impl Host for FakeHost {
     fn unit(&self, name: &str) -> Result<UnitFacts, HostError> {
         Ok(UnitFacts {
             enabled: self.enabled.contains(name),
+            has_lost_file: false,
             active: self.active.contains(name),
             ready: self.active.contains(name),
             needs_reload: self.target == Target::Live && self.stale.contains(name),

@@ -140,6 +140,8 @@ pub(crate) struct ServiceIds {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UnitFacts {
     pub(crate) enabled: bool,
+    /// Whether the file of an enabled unit was deleted or emptied. systemd then no longer reports the unit as enabled.
+    pub(crate) has_lost_file: bool,
     /// Whether the unit is running or starting.
     pub(crate) active: bool,
     /// Whether the unit is running and has reported that it is ready.

@@ -62,6 +62,7 @@ pub(super) fn unit(target: &Target, name: &str) -> Result<UnitFacts, HostError> 
             let finished = systemctl(target).arg("is-enabled").arg(name).run_unchecked()?;
             Ok(UnitFacts {
                 enabled: finished.text() == "enabled",
+                has_lost_file: has_lost_file(target, name),
                 ..UnitFacts::default()
             })
         }
@@ -80,6 +81,15 @@ fn lacks_link(target: &Target, name: &str) -> bool {
         }),
         Err(error) => is_absence(error),
     }
+}
+
+/// Whether the unit still has its link, while its file is missing or empty.
+fn has_lost_file(target: &Target, name: &str) -> bool {
+    let is_lost = match target.path(crate::paths::UNIT_DIR).join(name).symlink_metadata() {
+        Ok(metadata) => metadata.is_file() && metadata.len() == 0,
+        Err(error) => error.kind() == ErrorKind::NotFound,
+    };
+    is_lost && !lacks_link(target, name)
 }
 
 /// Like [`unit()`], with a single request to a running systemd.
@@ -117,11 +127,14 @@ pub(crate) fn unit_names(value: &str) -> Vec<String> {
 fn parse_unit(output: &str) -> UnitFacts {
     let value = |key| property(output, key);
 
-    // systemd keeps the state until its next reload, so it does not notice a link that was deleted by hand.
     let name = value("Id");
-    let has_lost_link = name.starts_with("holdfast") && lacks_link(&Target::Live, name);
+    let is_ours = name.starts_with("holdfast");
+
+    // systemd keeps the state until its next reload, so it does not notice a link that was deleted by hand.
+    let has_lost_link = is_ours && lacks_link(&Target::Live, name);
     UnitFacts {
         enabled: value("UnitFileState") == "enabled" && !has_lost_link,
+        has_lost_file: is_ours && has_lost_file(&Target::Live, name),
         active: matches!(value("ActiveState"), "active" | "activating" | "reloading"),
         ready: matches!(value("ActiveState"), "active" | "reloading"),
         needs_reload: value("NeedDaemonReload") == "yes",
@@ -413,6 +426,28 @@ mod tests {
             parse_unit("UnitFileState=\nActiveState=inactive\n"),
             UnitFacts::default()
         );
+    }
+
+    #[test]
+    fn file_counts_as_lost_only_while_the_link_remains() {
+        let root = tempfile::tempdir().expect("temporary directory");
+        let target = Target::Tree(root.path().to_owned());
+        let name = "holdfast-backup.timer";
+        let file = target.path(crate::paths::UNIT_DIR).join(name);
+        let wants = file.with_file_name("timers.target.wants");
+        std::fs::create_dir_all(&wants).expect("directories");
+        assert!(!has_lost_file(&target, name), "disabled");
+
+        std::os::unix::fs::symlink(&file, wants.join(name)).expect("link");
+        assert!(has_lost_file(&target, name), "deleted");
+        std::fs::write(&file, "").expect("write");
+        assert!(has_lost_file(&target, name), "truncated");
+        std::fs::write(&file, "[Timer]\n").expect("write");
+        assert!(!has_lost_file(&target, name), "intact");
+
+        std::fs::remove_file(&file).expect("remove");
+        std::os::unix::fs::symlink("/dev/null", &file).expect("link");
+        assert!(!has_lost_file(&target, name), "masked");
     }
 
     #[test]

@@ -11,8 +11,10 @@ use crate::paths::PRESET_FILE;
 /// The timers and the archiver, if an earlier run has enabled them, the configuration still wants them, and they are
 /// disabled.
 pub(crate) fn disabled_by_operator(desired: &DesiredState, facts: &Facts) -> Vec<&'static str> {
+    let is_disabled = |name: &str| !facts.unit(name).enabled && !facts.unit(name).has_lost_file;
+
     // A teardown and a removal of the package disable every unit. The next setup must bring all of them back.
-    if !facts.unit(PENDING_PATH).enabled {
+    if is_disabled(PENDING_PATH) {
         return Vec::new();
     }
 
@@ -22,7 +24,7 @@ pub(crate) fn disabled_by_operator(desired: &DesiredState, facts: &Facts) -> Vec
         .iter()
         .filter(|unit| unit.enabled && (unit.name.ends_with(".timer") || unit.name == ARCHIVE_UNIT))
         .map(|unit| unit.name)
-        .filter(|name| !facts.unit(name).enabled && enabled_earlier.iter().any(|earlier| earlier == name))
+        .filter(|name| is_disabled(name) && enabled_earlier.iter().any(|earlier| earlier == name))
         .collect()
 }
 
