@@ -78,7 +78,7 @@ expect_plans_are_understood() {
         said "apply the configuration, reload the member"
         said "holdfast-defrag.timer was disabled with systemctl"
     fi
-    expect 0 "$1" db-2 cat /etc/holdfast/applied.toml
+    expect 0 "\"dbSizeQuota\":$(numfmt --from=iec-i "${1%B}")" db-2 holdfast status -w json
     on db-1 systemctl enable --quiet --now holdfast-defrag.timer
 }
 
