@@ -91,7 +91,10 @@ fn help_and_explanations_match_their_transcript() {
 #[test]
 fn refused_command_lines_match_their_transcript() {
     let mut transcript = Transcript::new();
-    transcript.edit("plain.toml", "profile = \"dev\"\n");
+    transcript.edit(
+        "plain.toml",
+        "profile = \"dev\"\nlisten.accept_unauthenticated = true\n",
+    );
     transcript.edit("typo.toml", "[storage]\nqouta = \"1GiB\"\n");
     transcript.edit("three.toml", "[deploy]\n[[hosts]]\nname = \"db-1\"\n");
     for line in [

@@ -1,6 +1,7 @@
 //! Gives the applications in `[[clients]]` their users, their files and the right to renew. A single host and `deploy`
 //! both use it.
 
+pub(crate) mod authentication;
 pub(crate) mod files;
 pub(crate) mod single_host;
 mod users;
@@ -12,10 +13,10 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::users::{ManagedUser, implied_users};
 use self::users::{access_changes, lost_access};
 use crate::client::access::{AccessChange, AccessState};
-use crate::client::{MemberAddress, MemberClient};
+use crate::client::{MemberAddress, MemberClient, MemberError};
 use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::{ClientEntry, LeafRole, Spec, Tls};
+use crate::config::{ClientEntry, LeafRole, Spec};
 use crate::output::Output;
 use crate::pki::commands::token::start_signing;
 use crate::pki::{Applications, CertDir, common_name};
@@ -28,6 +29,7 @@ pub(crate) const LOCKOUT: &str =
 pub(crate) struct WantedClients {
     pub(crate) users: Vec<ManagedUser>,
     pub(crate) applications: Applications,
+    pub(crate) requires_users: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,7 +40,8 @@ pub(crate) enum Revocations {
 }
 
 impl WantedClients {
-    pub(crate) fn new(clients: &[ClientEntry], tls: &Tls, endpoints: Vec<String>) -> WantedClients {
+    pub(crate) fn new(clients: &[ClientEntry], spec: &Spec, endpoints: Vec<String>) -> WantedClients {
+        let tls = &spec.tls;
         let validity = |client: &ClientEntry| (client.name.clone(), client.validity(tls).as_duration().as_secs());
         WantedClients {
             users: clients.iter().map(ClientEntry::user).collect(),
@@ -46,13 +49,14 @@ impl WantedClients {
                 validities: clients.iter().map(validity).collect(),
                 endpoints: if clients.is_empty() { Vec::new() } else { endpoints },
             },
+            requires_users: spec.requires_users_with(clients),
         }
     }
 
     /// Makes the changes through this host's member.
     pub(crate) fn execute(&self, spec: &Spec, revocations: Revocations, output: &Output) -> Result<(), CommandError> {
         let client = MemberClient::connect(&MemberAddress::local(spec))?;
-        for change in access_changes(&client.access()?, &self.users)? {
+        for change in access_changes(&client.access()?, &self.users, self.requires_users)? {
             let revokes = matches!(
                 change,
                 AccessChange::DeleteUser(_)
@@ -78,13 +82,24 @@ impl WantedClients {
 pub(crate) fn compare_access(
     state: &AccessState,
     wanted: &[ManagedUser],
+    requires_users: bool,
     connecting: &[String],
 ) -> Result<(Vec<AccessChange>, Vec<Loss>), CommandError> {
-    let changes = access_changes(state, wanted)?;
+    let changes = access_changes(state, wanted, requires_users)?;
     if changes.contains(&AccessChange::Enable) {
         refuse_lockout(connecting, state, wanted)?;
     }
     Ok((changes, revocations(connecting, state, wanted)))
+}
+
+/// The users, and the names of the certificates that have connected.
+fn read_access(spec: &Spec) -> Result<(AccessState, Vec<String>), MemberError> {
+    let mut client = MemberClient::connect(&MemberAddress::local(spec))?;
+    let seen = client.conditions()?.certificates;
+    Ok((
+        client.access()?,
+        seen.into_iter().map(|certificate| certificate.name).collect(),
+    ))
 }
 
 /// A member forgets its clients at a restart, so a client that none has seen may still be in use, and counts too.
@@ -120,11 +135,11 @@ fn refuse_lockout(connecting: &[String], state: &AccessState, wanted: &[ManagedU
     }
 
     let text = format!(
-        "[[clients]] enables authentication, which would lock out {}, who connected within the last day",
+        "enabling authentication would lock out {}, who connected within the last day",
         Vec::from_iter(unknown).join(", ")
     );
     Err(CommandError::refused(text).hint(Hint::run(
-        "add each to the file, or accept it with",
+        "add each to [[clients]], or accept it with",
         shell_command!["holdfast", "user", "add", "NAME", "--no-password"],
     )))
 }

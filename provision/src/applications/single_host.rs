@@ -7,9 +7,7 @@ use provision_base::text::list_words;
 use serde_json::json;
 
 use super::files::ApplicationFiles;
-use super::{Revocations, WantedClients, compare_access, users};
-use crate::client::access::AccessState;
-use crate::client::{MemberAddress, MemberClient, MemberError};
+use super::{Revocations, WantedClients, compare_access, read_access, users};
 use crate::clock;
 use crate::command::guard::{self, Consent, Loss};
 use crate::command::{CommandError, Hint, shell_command};
@@ -41,12 +39,16 @@ impl Difference {
     }
 }
 
+/// The users of any other host belong to the operator, or to a cluster's file.
+pub(crate) fn manages_users(running: &Spec, spec: &Spec) -> bool {
+    let has_files = std::fs::read_dir(CLIENTS_DIR).is_ok_and(|mut entries| entries.next().is_some());
+    spec.cluster == Cluster::Single && (has_files || !running.clients.is_empty() || !spec.clients.is_empty())
+}
+
 /// `running` has the settings with which the member runs now.
 pub(crate) fn compare(running: &Spec, spec: &Spec) -> Result<Difference, CommandError> {
-    // The users of any other host belong to the operator, or to a cluster's file.
-    let has_files = std::fs::read_dir(CLIENTS_DIR).is_ok_and(|mut entries| entries.next().is_some());
-    let has_applications = has_files || !running.clients.is_empty() || !spec.clients.is_empty();
-    if spec.cluster != Cluster::Single || !has_applications {
+    let may_lock_out = running.requires_users() && !spec.names_users_by_certificate();
+    if !manages_users(running, spec) && !may_lock_out {
         return Ok(Difference::default());
     }
 
@@ -55,8 +57,11 @@ pub(crate) fn compare(running: &Spec, spec: &Spec) -> Result<Difference, Command
     if is_enabled && running.names_users_by_certificate() && !spec.names_users_by_certificate() {
         return Err(lockout());
     }
+    if !manages_users(running, spec) {
+        return Ok(Difference::default());
+    }
 
-    let wanted = WantedClients::new(&spec.clients, &spec.tls, endpoints(spec));
+    let wanted = WantedClients::new(&spec.clients, spec, endpoints(spec));
     let Ok((state, connecting)) = access else {
         return Ok(Difference {
             losses: compare_settings(running, spec).losses,
@@ -64,7 +69,7 @@ pub(crate) fn compare(running: &Spec, spec: &Spec) -> Result<Difference, Command
         });
     };
 
-    let (changes, losses) = compare_access(&state, &wanted.users, &connecting)?;
+    let (changes, losses) = compare_access(&state, &wanted.users, wanted.requires_users, &connecting)?;
     let mut changes: Vec<String> = changes.iter().map(ToString::to_string).collect();
     if spec.tls.mode == TlsMode::ClusterCa && !has_current_files(spec, &wanted).unwrap_or(false) {
         changes.push(format!("update the files in {CLIENTS_DIR}"));
@@ -100,10 +105,13 @@ pub(crate) fn execute(
     consents: &[Consent],
     output: &Output,
 ) -> Result<(), CommandError> {
-    let wanted = WantedClients::new(&spec.clients, &spec.tls, endpoints(spec));
+    let wanted = WantedClients::new(&spec.clients, spec, endpoints(spec));
     if revocations == Revocations::Execute {
         let (state, connecting) = read_access(spec)?;
-        guard::require_flags(&compare_access(&state, &wanted.users, &connecting)?.1, consents)?;
+        guard::require_flags(
+            &compare_access(&state, &wanted.users, wanted.requires_users, &connecting)?.1,
+            consents,
+        )?;
     }
     wanted.execute(spec, revocations, output)?;
     if spec.tls.mode != TlsMode::ClusterCa {
@@ -160,22 +168,12 @@ pub(crate) fn advice(spec: &Spec) -> Option<String> {
 fn lockout() -> CommandError {
     CommandError::refused(super::LOCKOUT)
         .hint(Hint::text(
-            "to keep them without [[clients]], set tls.mode = \"cluster-ca\", and https URLs in [listen]",
+            "to keep them, set tls.mode = \"cluster-ca\", and https URLs in [listen]",
         ))
         .hint(Hint::run(
             "to do without authentication, first run",
             shell_command!["holdfast", "auth", "disable"],
         ))
-}
-
-/// The users, and the names of the certificates that have connected.
-fn read_access(spec: &Spec) -> Result<(AccessState, Vec<String>), MemberError> {
-    let mut client = MemberClient::connect(&MemberAddress::local(spec))?;
-    let seen = client.conditions()?.certificates;
-    Ok((
-        client.access()?,
-        seen.into_iter().map(|certificate| certificate.name).collect(),
-    ))
 }
 
 /// Other hosts may be unable to resolve this host's name, so they get its address.

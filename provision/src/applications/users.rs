@@ -38,7 +38,11 @@ impl ClientEntry {
 ///
 /// # Errors
 /// When a user that was made by hand has the name of a wanted one.
-pub(crate) fn access_changes(state: &AccessState, wanted: &[ManagedUser]) -> Result<Vec<AccessChange>, CommandError> {
+pub(crate) fn access_changes(
+    state: &AccessState,
+    wanted: &[ManagedUser],
+    requires_users: bool,
+) -> Result<Vec<AccessChange>, CommandError> {
     let mut changes = Vec::new();
     for name in state
         .managed
@@ -62,11 +66,20 @@ pub(crate) fn access_changes(state: &AccessState, wanted: &[ManagedUser]) -> Res
         }
         changes.extend(changes_of_user(state, user));
     }
-    if !wanted.is_empty() && !state.is_enabled {
-        changes.extend(add_with_roles(state, ROOT, &BTreeSet::from([ROOT.to_owned()])));
-        changes.push(AccessChange::Enable);
+    if requires_users {
+        changes.extend(enabling(state));
     }
     Ok(changes)
+}
+
+/// The changes after which authentication is enabled.
+pub(super) fn enabling(state: &AccessState) -> Vec<AccessChange> {
+    if state.is_enabled {
+        return Vec::new();
+    }
+    let mut changes = add_with_roles(state, ROOT, &BTreeSet::from([ROOT.to_owned()]));
+    changes.push(AccessChange::Enable);
+    changes
 }
 
 /// The managed users that could do something before these changes, and cannot afterwards. Each comes with what it loses.
@@ -179,7 +192,7 @@ mod tests {
 
     fn plan(state: &AccessState, clients: &str) -> Result<Vec<String>, CommandError> {
         let wanted: Vec<_> = parse(clients, "")?.clients.iter().map(ClientEntry::user).collect();
-        Ok(access_changes(state, &wanted)?
+        Ok(access_changes(state, &wanted, true)?
             .iter()
             .map(ToString::to_string)
             .collect())
@@ -203,9 +216,9 @@ mod tests {
     }
 
     #[test]
-    fn authentication_is_enabled_last_and_only_for_clients() {
+    fn authentication_is_enabled_last() {
         let fresh = AccessState::default();
-        assert!(plan(&fresh, "").expect("a plan").is_empty());
+        assert_eq!(plan(&fresh, "").expect("a plan").len(), 3);
         assert_eq!(
             plan(&fresh, "{ name = 'k', kubernetes = true }").unwrap(),
             [

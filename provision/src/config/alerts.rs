@@ -299,6 +299,5 @@ mod tests {
     fn env_label_and_textfile_export_are_off_by_default() {
         let alerts = Spec::defaults(Profile::Prod).alerts;
         assert_eq!((alerts.environment, alerts.textfile_dir), (None, None));
-        assert!(alerts.certificates.is_empty());
     }
 }

@@ -9,9 +9,10 @@ use serde::Deserialize;
 use super::load::Validator;
 use super::space::is_budget_prefix;
 use super::spanned::Spanned;
-use super::{ByteSize, Cluster, HttpUrl, RawSpec, Spec, TimeSpan, Tls, TlsMode, VALIDITY_MAX, is_certificate_name};
+use super::{ByteSize, Cluster, HttpUrl, RawSpec, Spec, TimeSpan, Tls, VALIDITY_MAX, is_certificate_name};
 
-pub(crate) const NEEDS_TLS: &str = "[[clients]] needs TLS for clients, with tls.client_auth and tls.names_users";
+pub(crate) const NEEDS_TLS: &str =
+    "[[clients]] needs TLS for clients, with tls.client_auth, tls.names_users and tls.require_users";
 /// The common names of the hosts' own certificates.
 const RESERVED_NAMES: [&str; 4] = ["holdfast", "holdfast-peer", "root", "metrics"];
 /// The timer on a client's host runs every hour.
@@ -119,40 +120,16 @@ pub(crate) fn check_entries(
     issues
 }
 
-/// Applications need mutual TLS on the network, so that is the default of a host that has any. It also covers the
-/// listeners that an image has set.
-pub(super) fn add_defaults(raw: &mut RawSpec) {
-    let Some(first) = raw.clients.first().filter(|_| raw.tls.mode.is_none()) else {
-        return;
-    };
-    raw.tls.mode = Some(TlsMode::ClusterCa);
-
-    let listen = &mut raw.listen;
-    let on_network = HttpUrl::on_loopback(2379).with_wildcard_host();
-    listen
-        .client
-        .get_or_insert(Spanned::new(first.span(), vec![on_network]));
-
-    let lists = [
-        &mut listen.client,
-        &mut listen.peer,
-        &mut listen.advertise_client,
-        &mut listen.advertise_peer,
-    ];
-    for url in lists.into_iter().flatten().flat_map(Spanned::get_mut) {
-        *url = url.clone().with_tls(true);
-    }
-}
-
 pub(super) fn check_clients(raw: &RawSpec, spec: &mut Spec, validator: &mut Validator<'_>) {
-    let Some(span) = raw.clients.first().map(Spanned::span) else {
+    let clients = raw.clients.as_deref().unwrap_or_default();
+    let Some(span) = clients.first().map(Spanned::span) else {
         return;
     };
     if spec.cluster != Cluster::Single {
         let message =
             "[[clients]] needs cluster.mode = \"single\"; a cluster has them in its file, for provision deploy";
         validator.reject(Some(span), message.to_owned());
-    } else if !spec.names_users_by_certificate() {
+    } else if !spec.can_have_clients() {
         validator.reject(
             Some(span),
             format!("{NEEDS_TLS}; remove these keys and tls.mode to get that"),
@@ -164,17 +141,17 @@ pub(super) fn check_clients(raw: &RawSpec, spec: &mut Spec, validator: &mut Vali
     }
 
     let budgets = &mut spec.space.budgets;
-    for (span, message) in check_entries(&raw.clients, |prefix, size| {
+    for (span, message) in check_entries(clients, |prefix, size| {
         budgets.insert(prefix.to_owned(), size).is_none()
     }) {
         validator.reject(Some(span), message);
     }
-    spec.clients = raw.clients.iter().map(|table| table.get_ref().clone()).collect();
+    spec.clients = clients.iter().map(|table| table.get_ref().clone()).collect();
 }
 
 impl Spec {
-    pub(crate) fn names_users_by_certificate(&self) -> bool {
-        self.tls.client_auth && self.tls.names_users && self.local_client().is_https()
+    pub(crate) fn can_have_clients(&self) -> bool {
+        self.names_users_by_certificate() && self.tls.require_users != Some(false)
     }
 }
 

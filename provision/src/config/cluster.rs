@@ -474,7 +474,7 @@ mod tests {
         assert_single_issue(&text, Some(11), "lists b twice");
         let text = format!("{named}{LISTEN}{}", THREE.replace("0.3", "0.1"));
         assert_single_issue(&text, Some(11), "for a and for c");
-        let text = format!("{named}{THREE}");
+        let text = format!("{named}[listen]\naccept_unauthenticated = true\n{THREE}");
         assert_single_issue(&text, None, "write peer = [\"http://0.0.0.0:2380\"]");
         let text = format!("{named}{LISTEN}advertise_peer = [\"http://10.0.0.9:2380\"]\n{THREE}");
         assert_single_issue(&text, Some(6), "the list has http://10.0.0.2:2380");

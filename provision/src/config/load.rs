@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::raw::{Profile, RawSpec};
 use super::validated::Spec;
-use super::{clients, error_messages};
+use super::{error_messages, exposure};
 use crate::command::{ErrorKind, Failure};
 
 /// The size limit for a configuration file. A complete configuration is about 8 KiB.
@@ -135,7 +135,7 @@ fn not_utf8(bytes: &[u8], valid_up_to: usize) -> String {
 /// When the configuration is invalid. The error lists all issues with their line numbers.
 pub(crate) fn parse(text: &str, profile: Option<Profile>) -> Result<Spec, Vec<ConfigIssue>> {
     let mut raw: RawSpec = toml::from_str(text).map_err(|error| vec![syntax_issue(text, &error)])?;
-    clients::add_defaults(&mut raw);
+    exposure::add_defaults(&mut raw);
     let mut validator = Validator {
         text,
         issues: Vec::new(),

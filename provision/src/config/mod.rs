@@ -1,6 +1,7 @@
 //! The declarative configuration: parsing, and validation into a [`Spec`].
 
 mod alerts;
+mod applied;
 mod archive;
 mod backup;
 mod calendar;
@@ -13,6 +14,7 @@ mod day;
 mod defrag;
 mod drill;
 mod error_messages;
+pub(crate) mod exposure;
 mod ids;
 mod layers;
 mod limits;
@@ -40,6 +42,7 @@ mod tls;
 mod url;
 mod validated;
 
+pub(crate) use applied::{APPLIED_HEADER, applied_settings, defaults_up_to_0_5_0};
 pub(crate) use archive::Archive;
 pub(crate) use backup::{Backup, Retention};
 pub(crate) use calendar::{Calendar, SCHEDULED_LOCK_WAIT, UNIT_GRACE};
@@ -70,7 +73,7 @@ pub(crate) use provision_base::size::ByteSize;
 pub(crate) use raw::{LoadClass, Profile, RawSpec};
 pub(crate) use remote::{KeySource, Remote, RemoteKind};
 pub(crate) use secret::SecretSource;
-pub(crate) use server::shared_ca_note;
+pub(crate) use server::shared_ca_risk;
 pub(crate) use server::{CLIENT_HTTP_URLS, LOG_OUTPUTS, log_files};
 pub(crate) use server_flags::{FlagUnit, SERVER_FLAGS, flag_of_variable, is_unreserved_flag, setting_of_flag};
 pub(crate) use storage::{Compaction, QUOTA_MIN};

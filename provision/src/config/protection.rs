@@ -113,24 +113,6 @@ pub(crate) fn lost_encryption(wanted: &Spec) -> Option<SettingLoss> {
         })
 }
 
-/// The warning of a plan that opens the store to the network.
-pub(crate) fn opening(applied: Option<&Spec>, wanted: &Spec) -> Option<String> {
-    let url = open_listener(wanted).filter(|_| applied.and_then(open_listener).is_none())?;
-    Some(format!(
-        "listen.client opens the store at {url} without client certificates. Unless users have passwords, anybody on the network can write to it"
-    ))
-}
-
-/// The listener at which other hosts need no certificate, unless the operator has accepted that.
-pub(crate) fn open_listener(spec: &Spec) -> Option<&HttpUrl> {
-    let is_open = |url: &&HttpUrl| !(url.is_loopback() || (url.is_https() && spec.tls.client_auth));
-    spec.listen
-        .client
-        .iter()
-        .find(is_open)
-        .filter(|_| !spec.listen.accepts_unauthenticated)
-}
-
 fn shortened_settings(old: &Backup, new: &Backup) -> impl Iterator<Item = &'static str> {
     let (kept, keeps) = (old.retention, new.retention);
     let has_fewer_backups = keeps.hourly < kept.hourly || keeps.daily < kept.daily || keeps.weekly < kept.weekly;
@@ -172,26 +154,12 @@ mod tests {
             ("", "backup.enabled = false", "backup.enabled"),
             ("backup.archive.enabled = true", "", "backup.archive"),
             ("", "backup.retention = { daily = 1 }", "backup.retention"),
-            ("tls.mode = 'cluster-ca'", "", "tls.mode"),
-            ("listen.client = ['http://0.0.0.0:2379']", "", "listen.client"),
+            ("", "listen.accept_unauthenticated = true", "tls.mode"),
+            ("listen.client = ['https://0.0.0.0:2379']", "", "listen.client"),
         ] {
             let keys: Vec<_> = losses(&spec(more), &spec(less)).iter().map(|loss| loss.key).collect();
             assert_eq!(keys, [key]);
             assert_eq!(losses(&spec(less), &spec(more)), []);
         }
-    }
-
-    #[test]
-    fn only_a_new_listener_without_certificates_is_an_opening() {
-        let (local, open) = (spec(""), "listen.client = ['http://0.0.0.0:2379']\n");
-        assert!(opening(Some(&local), &spec(open)).is_some());
-        assert_eq!(opening(Some(&spec(open)), &spec(open)), None);
-        assert_eq!(
-            opening(
-                Some(&local),
-                &spec(&format!("{open}listen.accept_unauthenticated = true"))
-            ),
-            None
-        );
     }
 }

@@ -108,8 +108,7 @@ pub(crate) struct RawSpec {
     pub(crate) tls: RawTls,
     #[serde(default)]
     pub(crate) server: RawServer,
-    #[serde(default)]
-    pub(crate) clients: Vec<Spanned<ClientEntry>>,
+    pub(crate) clients: Option<Vec<Spanned<ClientEntry>>>,
 }
 
 #[derive(Debug, Default, Deserialize, JsonSchema)]

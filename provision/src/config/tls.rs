@@ -32,11 +32,11 @@ pub(crate) const API_SERVER_CLIENT: &str = "apiserver-etcd-client";
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum TlsMode {
     /// No TLS.
-    #[default]
     Off,
     /// The operator installs and renews the certificates.
     Files,
     /// `provision pki` issues and renews the certificates with the cluster's own CA.
+    #[default]
     ClusterCa,
 }
 
@@ -57,10 +57,17 @@ pub(crate) struct RawTls {
     renew_at: Option<Spanned<f64>>,
     client_auth: Option<bool>,
     names_users: Option<bool>,
+    require_users: Option<Spanned<bool>>,
     plain: Option<Spanned<Vec<UrlKind>>>,
     peer_ca: Option<Spanned<String>>,
     kubeadm_dir: Option<Spanned<AbsolutePath>>,
     names: Option<Spanned<Vec<String>>>,
+}
+
+impl RawTls {
+    pub(super) fn has_plain_urls(&self) -> bool {
+        self.plain.as_ref().is_some_and(|kinds| !kinds.get_ref().is_empty())
+    }
 }
 
 /// The TLS settings of the server.
@@ -77,6 +84,8 @@ pub(crate) struct Tls {
     pub(crate) client_auth: bool,
     /// Whether the common name of a client's certificate is its user name when authentication is enabled.
     pub(crate) names_users: bool,
+    /// The operator's choice, if any. [`Spec::requires_users`](super::Spec::requires_users) has the effect.
+    pub(crate) require_users: Option<bool>,
     /// The URLs that may use http although TLS is on.
     pub(crate) plain: Vec<UrlKind>,
     /// The CA file for peer connections, if it differs from the CA file for clients.
@@ -207,18 +216,29 @@ pub(super) fn check_tls(raw: &RawTls, validator: &mut Validator<'_>) -> Tls {
         );
         validator.reject(raw.renew_at.as_ref().map(Spanned::span), message);
     }
-    Tls {
+    let tls = Tls {
         mode: raw.mode.unwrap_or_default(),
         dir: check_dir(raw, validator),
         validity,
         renew_at,
         client_auth: raw.client_auth.unwrap_or(true),
         names_users: raw.names_users.unwrap_or(true),
-        plain: files_mode_only(raw, "plain", raw.plain.as_ref(), validator).unwrap_or_default(),
+        require_users: raw.require_users.as_ref().map(|given| *given.get_ref()),
+        plain: raw.plain.clone().map(Spanned::into_inner).unwrap_or_default(),
         peer_ca: check_peer_ca(raw, validator),
         kubeadm_dir: check_kubeadm_dir(raw, validator),
         names: check_names(raw, validator),
+    };
+
+    if raw.has_plain_urls() && !tls.is_on() {
+        let message = "tls.plain keeps http URLs beside TLS, but TLS is off; set tls.mode, or remove it".to_owned();
+        validator.reject(raw.plain.as_ref().map(Spanned::span), message);
     }
+    if tls.require_users == Some(true) && !(tls.is_on() && tls.client_auth && tls.names_users) {
+        let message = "tls.require_users needs TLS, with tls.client_auth and tls.names_users".to_owned();
+        validator.reject(raw.require_users.as_ref().map(Spanned::span), message);
+    }
+    tls
 }
 
 /// Validates a setting that is only allowed when the operator provides the certificates.
@@ -336,10 +356,7 @@ pub(super) fn check_schemes(raw: &RawListen, tls: &Tls, validator: &mut Validato
 fn check_scheme(key: &str, kind: UrlKind, urls: &Spanned<Vec<HttpUrl>>, tls: &Tls, validator: &mut Validator<'_>) {
     for url in urls.get_ref().iter().filter(|url| !tls.allows(kind, url)) {
         let message = if tls.is_on() {
-            format!(
-                "{key} has {url}, but TLS is on; write https://{}, or set tls.mode = \"off\"",
-                url.authority()
-            )
+            format!("{key} has {url}, but TLS is on; write https://{}", url.authority())
         } else {
             format!(
                 "{key} has {url}, but TLS is off; set tls.mode = \"cluster-ca\" for certificates from provision or \"files\" for your own, or write http://{}",
@@ -357,15 +374,8 @@ mod tests {
     use crate::config::{AdvertisedUrl, Profile, Spec, parse};
 
     #[test]
-    fn tls_is_off_by_default() {
-        let spec = Spec::defaults(Profile::Prod);
-        assert!(!spec.tls.is_on());
-        assert_eq!(spec.local_client().to_string(), "http://127.0.0.1:2379");
-    }
-
-    #[test]
     fn tls_defaults_to_https_and_monitors_certificates() {
-        let spec = parse("[tls]\nmode = \"cluster-ca\"\n", None).expect("good");
+        let spec = Spec::defaults(Profile::Prod);
         assert_eq!(spec.local_client().to_string(), "https://127.0.0.1:2379");
         assert_eq!(spec.listen.peer[0].to_string(), "https://127.0.0.1:2380");
         assert_eq!(spec.listen.metrics[0].to_string(), "http://127.0.0.1:2381");
@@ -393,13 +403,13 @@ mod tests {
 
     #[test]
     fn url_scheme_must_match_tls_mode() {
-        let secure = "[listen]\nclient = [\"https://10.0.0.1:2379\"]\n";
+        let secure = "[listen]\nclient = [\"https://10.0.0.1:2379\"]\n[tls]\nmode = 'off'";
         for part in ["listen.client", "tls.mode = \"cluster-ca\"", "http://10.0.0.1:2379"] {
             assert_single_issue(secure, Some(2), part);
         }
         let plain = "[listen]\npeer = [\"http://10.0.0.1:2380\"]\nmetrics = [\"http://10.0.0.1:2381\"]\n[tls]\nmode = \"files\"\n";
         assert_single_issue(plain, Some(2), "https://10.0.0.1:2380");
-        let off = "[listen]\nmetrics = [\"https://10.0.0.1:2381\"]\n";
+        let off = "[listen]\nmetrics = [\"https://10.0.0.1:2381\"]\naccept_unauthenticated = true";
         assert_eq!(issues(off).len(), 1);
     }
 
@@ -415,11 +425,7 @@ mod tests {
             secure: false,
         };
         assert_eq!(*advertised, expected);
-        for more in [
-            "mode = \"files\"",
-            "mode = \"files\"\nplain = [\"client\"]",
-            "mode = \"cluster-ca\"\nplain = [\"peer\"]",
-        ] {
+        for more in ["mode = \"files\"", "mode = \"files\"\nplain = [\"client\"]"] {
             assert_eq!(issues(&text(more)).len(), 1, "{more}");
         }
     }
@@ -435,7 +441,8 @@ mod tests {
             ("names = [\"a b\"]", "tls.names"),
             ("names = [\"10.0.0\"]", "tls.names"),
             ("mode = \"on\"", "unknown value"),
-            ("plain = [\"peer\"]", "tls.plain"),
+            ("plain = [\"peer\"]\nmode = 'off'", "tls.plain"),
+            ("require_users = true\nmode = 'off'", "tls.require_users"),
             ("peer_ca = \"x.crt\"", "tls.peer_ca"),
         ] {
             assert_single_issue(&format!("[tls]\n{line}\n"), Some(2), key);

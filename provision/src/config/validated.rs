@@ -14,7 +14,7 @@ use super::os_updates::{OsUpdates, check_os_updates};
 use super::preflight::{SkippedCheck, check_fsync, check_requirements, check_skips};
 use super::raw::{LoadClass, LogFormat, LogLevel, Profile, RawSpec};
 use super::resources::{Resources, check_resources};
-use super::server::{CLIENT_HTTP_URLS, Flags, check_server, shared_ca_note};
+use super::server::{CLIENT_HTTP_URLS, Flags, check_server};
 use super::space::{SpaceLimits, check_space};
 use super::storage::{Compaction, check_storage};
 use super::time_span::Latency;
@@ -199,7 +199,6 @@ impl Spec {
             notes,
         };
         check_clients(raw, &mut spec, validator);
-        spec.notes.extend(shared_ca_note(&spec.tls, &spec.flags));
         spec.start = StartMode::from_record(None, &spec);
         spec
     }

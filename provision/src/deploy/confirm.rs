@@ -13,7 +13,7 @@ use super::plan::Plan;
 use super::plan::applications::PHASE as CLIENTS;
 use crate::command::guard::{self, Consent, Loss};
 use crate::command::{CommandError, Hint};
-use crate::config::{protection, shared_ca_note, size_warning};
+use crate::config::size_warning;
 use crate::deploy::results::DeploymentPlan;
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
@@ -97,11 +97,6 @@ pub(crate) fn show_settings(context: &Context<'_>, hosts: &[Host]) {
     });
     context.show_once(StepStatus::Pending, "setting", changes);
 
-    let openings = hosts
-        .iter()
-        .filter_map(|host| Some((host.name(), protection::opening(host.present.as_ref(), host.spec())?)));
-    context.show_once(StepStatus::Warning, "setting", openings);
-
     let warnings = hosts.iter().flat_map(|host| &host.plan_warnings);
     for topic in BTreeSet::from_iter(warnings.map(|warning| warning.topic)) {
         let lines = hosts.iter().flat_map(|host| {
@@ -114,12 +109,7 @@ pub(crate) fn show_settings(context: &Context<'_>, hosts: &[Host]) {
 
 pub(crate) fn show_notes(context: &Context<'_>, hosts: &[Host], plan: &Plan<'_>) {
     let size = size_warning(context.file.hosts.len());
-    let of_hosts = hosts.iter().flat_map(|host| {
-        let rotation = host.state.pki.rotation_warning();
-        rotation
-            .into_iter()
-            .chain(shared_ca_note(&host.spec().tls, &host.spec().flags))
-    });
+    let of_hosts = hosts.iter().flat_map(|host| host.state.pki.rotation_warning());
     let of_clients = context.file.clients.iter().flat_map(|client| client.warnings());
     let others = BTreeSet::from_iter(of_hosts.chain(of_clients));
     for note in plan.notes.iter().chain(&size).chain(&others) {

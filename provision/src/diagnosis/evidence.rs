@@ -70,6 +70,12 @@ pub(crate) struct Access {
     pub(crate) configured: Vec<ManagedUser>,
     /// Those of the cluster's file that was deployed last, if the host has a record of it.
     pub(crate) deployed: Option<Vec<ManagedUser>>,
+    /// Whether the host's settings ask for authentication even without applications.
+    #[serde(default)]
+    pub(crate) requires_users: bool,
+    /// Whether a port without TLS is kept for clients that have no user yet.
+    #[serde(default)]
+    pub(crate) has_plain_port: bool,
     /// The address in the files of these applications, if the host no longer has it.
     pub(crate) lost_address: Option<IpAddr>,
     /// Why the host itself cannot connect to its member at that address.

@@ -59,6 +59,8 @@ pub(crate) enum State {
     ClockSkew,
     /// The database is above its quota, and only the reserve of the quota guard keeps it writable.
     ReserveInUse,
+    /// The network reaches the store without credentials, and the operator has not accepted that.
+    Open,
     /// Any other failure, such as that of a timer or of the log archive.
     Degraded,
     /// A claim is neither proven nor refuted.
@@ -95,7 +97,7 @@ impl State {
 
     /// Whether clients or the redundancy are affected, as opposed to the maintenance.
     pub(crate) fn affects_service(self) -> bool {
-        self.exit() == Exit::Unhealthy && !matches!(self, State::ReserveInUse | State::Degraded)
+        self.exit() == Exit::Unhealthy && !matches!(self, State::ReserveInUse | State::Open | State::Degraded)
     }
 
     pub(crate) fn name(self) -> String {

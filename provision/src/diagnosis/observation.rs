@@ -237,7 +237,7 @@ pub(crate) struct Settings {
     pub(crate) members: Vec<String>,
     /// The risk, if clients and members share a CA.
     pub(crate) shared_ca: Option<String>,
-    /// The listener at which anybody on the network can write, unless the operator has accepted that.
+    /// A listener that needs neither a certificate nor a password, unless the operator has accepted that.
     pub(crate) open_listener: Option<String>,
 }
 

@@ -357,8 +357,10 @@ fn single_host_without_the_key_of_its_ca_needs_attention() {
 fn open_store_gets_one_step_and_its_alternative() {
     let mut hosts = Hosts::healthy();
     hosts.0[0].settings.open_listener = Some("http://0.0.0.0:2379".to_owned());
-    let headline = hosts.seen_with_file(3).diagnose().headline();
-    let advice = "\nNext, after you name your applications in [[clients]]: provision deploy c.toml\n  \
+    let diagnosis = hosts.seen_with_file(3).diagnose();
+    assert_eq!(diagnosis.exit(), Exit::Unhealthy);
+    let headline = diagnosis.headline();
+    let advice = "and name your applications in [[clients]]: provision deploy c.toml\n  \
                   to leave it open, set listen.accept_unauthenticated = true";
     assert!(headline.ends_with(advice), "{headline}");
 }

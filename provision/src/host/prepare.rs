@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use provision_base::config_layers::merged;
+
 use crate::command::locks::Lock;
 use crate::command::{CommandError, ErrorKind, Failure, Hint, shell_command};
 use crate::config::{self, ClusterRecord, ConfigSource, Layer, Origin, Spec, StartMode};
@@ -42,7 +44,8 @@ impl Configuration {
         // Another spelling of the same settings is no change.
         if let Entry::File { content, .. } = host.entry(paths::APPLIED_CONFIG)?
             && let Ok(applied) = String::from_utf8(content)
-            && config::parse(&applied, None).is_ok_and(|spec| config::parse(&self.merged, None).ok() == Some(spec))
+            && let Ok(in_force) = config::parse(&config::applied_settings(&applied), None)
+            && config::parse(&self.merged, None) == Ok(in_force)
             && let Some(file) = desired.files.iter_mut().find(|file| file.path == paths::APPLIED_CONFIG)
         {
             file.content = applied;
@@ -101,10 +104,13 @@ pub(crate) fn configuration(
     global: &GlobalArguments,
     when_missing: WhenMissing,
 ) -> Result<Configuration, CommandError> {
-    if reads_applied(global)
-        && let Some(applied) = applied_configuration(global)?
-    {
-        return Ok(applied);
+    if reads_applied(global) {
+        if let Some(applied) = applied_configuration(global)? {
+            return Ok(applied);
+        }
+        if let Some(presumed) = presumed_configuration(global)? {
+            return Ok(presumed);
+        }
     }
     edited_configuration(global, when_missing)
 }
@@ -127,12 +133,42 @@ pub(crate) fn applied_configuration(global: &GlobalArguments) -> Result<Option<C
     let text = config::text(&source, &bytes)?.to_owned();
     let layers = [Layer {
         name,
-        text: text.clone(),
+        text: config::applied_settings(&text),
     }];
     Ok(Some(Configuration {
         version: ConfigVersion::Applied,
         ..from_layers(global, &layers, source, text)?
     }))
+}
+
+/// What is in force on a host that has no applied settings, and that a release up to 0.5.0 has set up: its edited files
+/// with the defaults of that release. `None` for any other host.
+pub(crate) fn presumed_configuration(global: &GlobalArguments) -> Result<Option<Configuration>, CommandError> {
+    // Not every account may read the state, and a damaged one is reported by the commands that change the host.
+    let root = global.root.as_deref().unwrap_or(Path::new("/"));
+    let state = RealHost::open(Some(root))
+        .ok()
+        .and_then(|host| recorded_state(&host).ok());
+    if state.is_none_or(|state| state.files.is_empty() || state.has_closed_defaults) {
+        return Ok(None);
+    }
+
+    let (name, text) = main_file(global, WhenMissing::Defaults)?;
+    let main = Layer {
+        name: name.clone(),
+        text: text.clone(),
+    };
+    let mut below = image_layers(global)?;
+    let all = [below.clone(), vec![main], read_drop_ins(global, paths::CONFIG_LAYERS)?].concat();
+
+    // The parser reports a file that is not TOML.
+    let tables = all.iter().filter_map(|layer| layer.text.parse().ok());
+    let defaults = Layer {
+        name: "the defaults of release 0.5.0".to_owned(),
+        text: config::defaults_up_to_0_5_0(&tables.fold(toml::Table::new(), merged)).to_string(),
+    };
+    below.insert(0, defaults);
+    layered_above(global, below, name, text).map(Some)
 }
 
 /// Whether the command works with applied settings that the operator has edited since.
@@ -151,7 +187,15 @@ fn read_limited(path: &Path) -> std::io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// Merges the files of `provision.d` into the configuration, but only if the main file is the target's default
+/// configuration file.
 fn edited_configuration(global: &GlobalArguments, when_missing: WhenMissing) -> Result<Configuration, CommandError> {
+    let (name, text) = main_file(global, when_missing)?;
+    layered_above(global, image_layers(global)?, name, text)
+}
+
+/// The name and the text of the main file.
+fn main_file(global: &GlobalArguments, when_missing: WhenMissing) -> Result<(String, String), CommandError> {
     let path = config_path(global);
     let name = path.display().to_string();
     let bytes = match read_limited(&path) {
@@ -164,18 +208,12 @@ fn edited_configuration(global: &GlobalArguments, when_missing: WhenMissing) -> 
                     || !read_drop_ins(global, paths::CONFIG_LAYERS)?.is_empty()) =>
         {
             let text = render::commented_out_config(global.profile)?;
-            return layered(global, ConfigSource::Defaults.to_string(), text);
+            return Ok((ConfigSource::Defaults.to_string(), text));
         }
         Err(source) => return Err(ConfigUnreadable { path, source }.into()),
     };
     let text = config::text(&ConfigSource::File(name.clone()), &bytes)?.to_owned();
-    layered(global, name, text)
-}
-
-/// Merges the files of `provision.d` into the configuration, but only if the main file is the target's default
-/// configuration file.
-fn layered(global: &GlobalArguments, name: String, text: String) -> Result<Configuration, CommandError> {
-    layered_above(global, image_layers(global)?, name, text)
+    Ok((name, text))
 }
 
 /// The files with the defaults of the target's image.

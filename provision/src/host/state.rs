@@ -41,6 +41,10 @@ pub(crate) struct State {
     /// 0.5.0 drop this key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) protections: Option<Vec<String>>,
+    /// Whether the operator's files were last applied with TLS and authentication as their defaults, in case the applied
+    /// settings are deleted. Releases before 0.6.0 drop this key.
+    #[serde(default)]
+    pub(crate) has_closed_defaults: bool,
 }
 
 /// A directory whose file system has ignored a change of these attributes.
@@ -103,6 +107,7 @@ impl Default for State {
             has_had_store: None,
             fixed_access: None,
             protections: None,
+            has_closed_defaults: false,
         }
     }
 }

@@ -74,6 +74,7 @@ pub(super) fn join_if(
 ) -> Result<Exit, CommandError> {
     let _lock = lock_host(global)?;
     let mut environment = HostJoinEnvironment::open(global, membership, mode, output)?;
+    setup::confirm::exposure::refuse_unchosen(global, &environment.prepared)?;
     let pending = environment.show_plan(mode)?;
     if membership.plan {
         return Ok(finish_plan_only(pending, output));

@@ -118,6 +118,7 @@ impl<'a> Run<'a> {
     fn confirmed_plan(&mut self) -> Result<Plan, Stop> {
         let (prepared, request, output) = (&self.prepared, &mut self.request, self.output);
         confirm::losses::refuse_lost_file(prepared)?;
+        confirm::exposure::refuse_unchosen(self.global, prepared)?;
         let member = observe::member(prepared)?;
         let plan = plan_all(prepared, &member, request);
 

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::{image_files, replaced_files};
 use crate::command::CommandError;
-use crate::config::{AdvertisedUrl, CheckId, Cluster, HttpUrl, Profile, Spec, StartMode, protection};
+use crate::config::{AdvertisedUrl, CheckId, Cluster, HttpUrl, Profile, Spec, StartMode, exposure, protection};
 use crate::deploy::{KEYS_OF_CLUSTER_FILE, is_default_of_cluster_file};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ConfigVersion, GlobalArguments};
@@ -120,7 +120,7 @@ pub(super) fn warn(image: &PreparedTarget, output: &Output) -> Result<(), Comman
             "other machines cannot reach the hosts of this image, because listen.client is on loopback".to_owned(),
         );
     }
-    if let Some(url) = protection::open_listener(spec).filter(|_| spec.cluster == Cluster::Single) {
+    if let Some(url) = exposure::open_listener(spec).filter(|_| spec.cluster == Cluster::Single) {
         // [[clients]] turns TLS on only where nothing else sets its mode.
         let has_mode = image.configuration.origins.contains_key("tls.mode");
         let remedy = if has_mode {
@@ -188,8 +188,8 @@ fn dropped_protections(parent: &Spec, image: &Spec) -> Vec<String> {
         dropped.push("starts a single member on a host without a seed (cluster.mode)".to_owned());
     }
     dropped.extend(protection::losses(parent, image).iter().map(ToString::to_string));
-    if let Some(url) = protection::open_listener(image)
-        && protection::open_listener(parent).is_none()
+    if let Some(url) = exposure::open_listener(image)
+        && exposure::open_listener(parent).is_none()
     {
         dropped.push(format!("lets anybody on the network write to {url} (listen.client)"));
     }

@@ -361,7 +361,7 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
             hosts[0].name, host.name
         ))]);
     }
-    if !raw.clients.is_empty() && !hosts.iter().all(|host| host.spec.names_users_by_certificate()) {
+    if !raw.clients.is_empty() && !hosts.iter().all(|host| host.spec.can_have_clients()) {
         return Err(vec![issue(clients::NEEDS_TLS.to_owned())]);
     }
     let resolve = |given: &PathBuf| match given.strip_prefix("~").ok().zip(std::env::home_dir()) {

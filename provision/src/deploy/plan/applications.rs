@@ -38,8 +38,8 @@ pub(crate) fn plan<'a>(
 
     let wanted = wanted_clients(file);
     let connecting: Vec<String> = hosts.iter().flat_map(|host| host.state.connecting.clone()).collect();
-    let (user_changes, mut losses) =
-        compare_access(&state, &wanted.users, &connecting).map_err(CommandError::with_progress_note)?;
+    let (user_changes, mut losses) = compare_access(&state, &wanted.users, wanted.requires_users, &connecting)
+        .map_err(CommandError::with_progress_note)?;
 
     let mut changes: Vec<String> = user_changes.iter().map(ToString::to_string).collect();
     if signer.is_some_and(|host| host.state.pki.applications != wanted.applications) {
@@ -111,5 +111,5 @@ fn readmissions(file: &ClusterFile, hosts: &[Host], state: &AccessState) -> Vec<
 }
 
 fn wanted_clients(file: &ClusterFile) -> WantedClients {
-    WantedClients::new(&file.clients, &file.tls, file.endpoints())
+    WantedClients::new(&file.clients, &file.hosts[0].spec, file.endpoints())
 }

@@ -12,7 +12,7 @@ use super::{Observer, ReadErrors, file_access};
 use crate::backup::{BackupError, LastDrill, LocalBackups, MemberDirs};
 use crate::client::contact::own_peer;
 use crate::command::Failure;
-use crate::config::{AbsolutePath, ByteSize, ClientEntry, Spec, TlsMode, shared_ca_note};
+use crate::config::{AbsolutePath, ByteSize, ClientEntry, Spec, TlsMode, shared_ca_risk};
 use crate::diagnosis::observation::{
     Backup, Backups, Certificate, Disk, FirstBoot, Local, MonitoredFile, Observed, Obstacles, Renewal, Settings, Unit,
     Validity,
@@ -61,7 +61,7 @@ pub(super) fn observe(observer: Observer<'_>) -> Observation {
                 .iter()
                 .map(|member| member.name.to_string())
                 .collect(),
-            shared_ca: shared_ca_note(&spec.tls, &spec.flags),
+            shared_ca: shared_ca_risk(&spec.tls, &spec.flags),
             open_listener: None,
         },
         units: systemd::is_running().then(|| units(spec)),

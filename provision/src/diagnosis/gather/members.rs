@@ -9,11 +9,11 @@ use crate::backup::ahead;
 use crate::client::contact::{other_peer_urls, own_peer};
 use crate::client::net::{NoResponse, Reason, Timeouts};
 use crate::client::{
-    MEMBER_TIMEOUT, MemberAddress, MemberClient, MemberMetrics, MemberStatus, PeerListing, PeerMember, READ_TIMEOUT,
-    ReachedMember, parallel_map, peer_address, reach_member, request_listing, write_refusals,
+    MEMBER_TIMEOUT, MemberAddress, MemberClient, MemberError, MemberMetrics, MemberStatus, PeerListing, PeerMember,
+    READ_TIMEOUT, ReachedMember, parallel_map, peer_address, reach_member, request_listing, write_refusals,
 };
 use crate::clock;
-use crate::config::protection;
+use crate::config::exposure;
 use crate::config::{ClusterRecord, HttpUrl, Spec};
 use crate::diagnosis::observation::{Budget, Conditions, FillingPrefix, Probe, Response, Validity};
 use crate::diagnosis::{Condition, MemberState, Observation, Peer};
@@ -385,9 +385,17 @@ fn parse_conditions(status: &MemberStatus, mut reported: ConditionsResponse) -> 
     }
 }
 
-/// The listener that asks for neither a certificate nor a password.
+/// A listener that asks for neither a certificate nor a password, although the operator has not accepted that.
 pub(super) fn open_listener(spec: &Spec) -> Option<String> {
-    let url = protection::open_listener(spec)?;
+    let url = exposure::open_listener(spec)?;
+
+    // No password protects a peer port.
+    let plain_peer = spec.listen.peer.iter().filter(|peer| !peer.is_https());
+    let plain_peer = plain_peer.min_by_key(|peer| peer.is_loopback());
+    if plain_peer == Some(&url) {
+        return Some(url.to_string());
+    }
+
     let mut anonymous = MemberAddress::local(spec);
     match &mut anonymous.tls {
         Some(files) if url.is_https() => files.pair = None,
@@ -397,5 +405,11 @@ pub(super) fn open_listener(spec: &Spec) -> Option<String> {
     // Unlike a request for the state of authentication, a read adds no entry to the log.
     let read =
         MemberClient::connect_for_probe(&anonymous, TIMEOUT).and_then(|mut client| client.get("/provision/probe"));
-    read.is_ok().then(|| url.to_string())
+    match read {
+        Err(MemberError::Refused {
+            code: tonic::Code::InvalidArgument | tonic::Code::PermissionDenied,
+            ..
+        }) => plain_peer.map(ToString::to_string),
+        _ => Some(url.to_string()),
+    }
 }

@@ -3,6 +3,7 @@
 use crate::client::net::Reason;
 use crate::command::guard::Consent;
 use crate::command::{Hint, shell_command};
+use crate::config::{HttpUrl, exposure};
 use crate::diagnosis::observation::{Certificate, Observed, Renewal, Validity};
 use crate::diagnosis::{Finding, Member, Observation, Remedy, Situation, State};
 use crate::pki::LostCa;
@@ -90,20 +91,21 @@ impl Situation {
                 .detail(rotation),
             );
         }
-        if observation.settings.open_listener.is_some() {
+        if let Some(url) = &observation.settings.open_listener {
             let apply = match &self.file {
                 Some(file) => shell_command!["provision", "deploy", file],
                 None => shell_command!["provision", "apply"],
             };
             let remedy = Remedy::run(apply)
-                .after("name your applications in [[clients]]")
-                .or(Hint::text("to leave it open, set listen.accept_unauthenticated = true"));
-            findings.push(finding(
-                State::Notice,
-                "the store is open to the network",
-                "anybody there can write to it",
-                remedy,
-            ));
+                .after(exposure::TO_CLOSE)
+                .or(Hint::text(exposure::TO_LEAVE_OPEN));
+            findings.push(if url.parse().is_ok_and(|url: HttpUrl| url.is_loopback()) {
+                let cause = "the store is open to local accounts";
+                finding(State::Notice, cause, "each of them can write to it", remedy)
+            } else {
+                let cause = "the store is open to the network";
+                finding(State::Open, cause, "anybody there can write to it", remedy)
+            });
         }
         if observation.settings.shared_ca.is_some() {
             let remedy = self.check_again_after("set tls.peer_ca, or peer-cert-allowed-cn in server.flags");

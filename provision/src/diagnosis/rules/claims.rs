@@ -225,8 +225,10 @@ impl Situation {
             .find_map(|(_, observation, evidence)| Some((observation, evidence.access.as_ref().ok()?)))?;
         let (wanted, command) = self.wanted_users(observation, access);
 
+        let requires_users = access.requires_users || (!wanted.is_empty() && !access.has_plain_port);
+
         // The advice comes from the comparison that its command makes.
-        let (detail, remedy) = match compare_access(&access.state, &wanted, &access.connecting) {
+        let (detail, remedy) = match compare_access(&access.state, &wanted, requires_users, &access.connecting) {
             Ok((changes, losses)) => {
                 let detail = format!("the first missing step is to {}", changes.first()?);
                 let flags = losses.iter().flat_map(|loss| loss.consent.flag());
@@ -251,7 +253,11 @@ impl Situation {
         } else {
             "every client may write all keys"
         };
-        let cause = "the users and permissions differ from [[clients]]";
+        let cause = if wanted.is_empty() && !access.state.is_enabled {
+            "authentication is disabled"
+        } else {
+            "the users and permissions differ from [[clients]]"
+        };
         Some(Finding::about(&self.members, State::AccessDiffers, cause, effect, remedy).detail(detail))
     }
 
@@ -265,7 +271,7 @@ impl Situation {
         if let (Some(file), Some(users)) = (&self.file, &self.deployed.users) {
             return (users.clone(), Ok(shell_command!["provision", "deploy", file]));
         }
-        if access.configured.is_empty() {
+        if access.configured.is_empty() && (access.deployed.is_some() || !access.state.managed.is_empty()) {
             let users = access.deployed.clone().unwrap_or_else(|| implied_users(&access.state));
             return (users, Err("deploy the cluster's file again"));
         }

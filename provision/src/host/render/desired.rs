@@ -177,7 +177,8 @@ impl DesiredState {
     /// an interrupted reload can be completed from it.
     pub(crate) fn with_applied_config(mut self, settings: &str) -> DesiredState {
         let header = format!(
-            "# The settings that provision has applied. Change them in {}, then run: provision apply",
+            "{}\n# Change them in {}, then run: provision apply",
+            crate::config::APPLIED_HEADER,
             paths::CONFIG_FILE
         );
         self.files.insert(

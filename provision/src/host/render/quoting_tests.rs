@@ -141,7 +141,7 @@ proptest! {
         if let Some(desired) = rendered("node", "name", &value) {
             let environment = content(&desired, paths::ENVIRONMENT_FILE);
             prop_assert_eq!(variable(environment, "ETCD_NAME"), value.clone());
-            let cluster = format!("{value}=http://127.0.0.1:2380");
+            let cluster = format!("{value}=https://127.0.0.1:2380");
             let environment = content(&desired, paths::CLUSTER_FILE);
             prop_assert_eq!(variable(environment, "ETCD_INITIAL_CLUSTER"), cluster);
         }

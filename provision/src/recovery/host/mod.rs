@@ -28,11 +28,12 @@ use crate::applications::single_host;
 use crate::backup::ahead::Ahead;
 use crate::backup::newest::{Comparison, Reading, Source};
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
-use crate::config::{ByteSize, StoragePrefix};
+use crate::config::{ByteSize, StoragePrefix, exposure};
 use crate::deploy::converge::RESTART_CLIENTS;
 use crate::diagnosis::{Condition, Diagnosis, Member, Observer, Scope, Situation, State};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
+use crate::host::prepare::{WhenMissing, configuration};
 use crate::output::StepStatus;
 use crate::pki;
 
@@ -99,6 +100,20 @@ impl<'a> ThisHost<'a> {
             )));
         }
         Ok(())
+    }
+
+    /// The operator's consent counts as soon as it is in the file, because `apply` may need a quorum.
+    fn refuse_open_store(&self) -> Result<(), CommandError> {
+        let edited = configuration(&self.global.edited(), WhenMissing::Refuse);
+        if edited.is_ok_and(|edited| edited.is_from_deploy() || edited.spec.listen.accepts_unauthenticated) {
+            return Ok(());
+        }
+        exposure::refuse_open(self.rebuild.spec).map_err(|refusal| {
+            refusal.hint(Hint::run(
+                "if you close it, run this before the recovery",
+                shell_command!["provision", "apply"],
+            ))
+        })
     }
 
     /// The snapshot of the chosen data. The member has stopped.
@@ -173,6 +188,7 @@ impl Target for ThisHost<'_> {
     }
 
     fn observe(&mut self) -> Result<Situation, CommandError> {
+        self.refuse_open_store()?;
         if self.request.is_plan {
             if !self.previews_restore() {
                 units::require_comparable(self.rebuild)?;

@@ -1,5 +1,6 @@
 //! The third step: refuses a plan that cannot succeed or would do harm, and shows it. A preview refuses the same as a run.
 
+pub(crate) mod exposure;
 pub(crate) mod losses;
 pub(crate) mod reload;
 pub(super) mod requirements;
@@ -12,12 +13,12 @@ pub(crate) use self::show::{refuse_conflicts, show};
 use super::execute::DISK_PHASE;
 use super::observe::{hidden_files, overridden_edits, schedules, store, unit_overrides};
 use super::plan::{MemberFacts, Plan};
-use super::{Checks, Request, first_boot_state};
+use super::{Checks, Request};
 use crate::backup::ahead;
 use crate::checks;
 use crate::command::guard::{self, Consent};
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::{CheckId, ClientEntry, Cluster, protection};
+use crate::config::{CheckId, ClientEntry, Cluster};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::PreparedTarget;
@@ -55,12 +56,11 @@ pub(crate) fn show_warnings(prepared: &PreparedTarget, output: &Output) {
         let applied = prepared.applied.as_ref().map(|applied| &applied.spec);
         let turns_tls_on =
             applied.is_some_and(|applied| !applied.tls.is_on()) && prepared.configuration.spec.tls.is_on();
-        if turns_tls_on && store::exists(prepared) {
+        let is_chosen =
+            prepared.configuration.origins.contains_key("tls.mode") || !prepared.configuration.spec.clients.is_empty();
+        if turns_tls_on && is_chosen && store::exists(prepared) {
             let text = "the file turns TLS on, so the present clients need https and new files";
             output.log(StepStatus::Warning, "config", text, json!({ "note": text }));
-        }
-        if let Some(text) = protection::opening(applied, &prepared.configuration.spec) {
-            output.log(StepStatus::Warning, "config", &text, json!({ "note": text }));
         }
     }
 }
@@ -96,8 +96,6 @@ pub(super) fn refuse_change(
         return refuse_clients_without_member(prepared, member, plan, request);
     }
 
-    refuse_open_start_without_seed(prepared, request)?;
-
     // Configuration management may ask for a plan before it installs the server, or frees a port.
     if request.is_plan {
         return Ok(());
@@ -107,30 +105,6 @@ pub(super) fn refuse_change(
     }
     refuse_clients_without_member(prepared, member, plan, request)?;
     refuse_taken_port(prepared, plan)
-}
-
-/// A seed that was not applied may be the one that was to secure the host.
-fn refuse_open_start_without_seed(prepared: &PreparedTarget, request: &Request) -> Result<(), CommandError> {
-    let wanted = &prepared.configuration;
-    if request.starts_member()
-        && prepared.facts.is_live()
-        && !wanted.is_from_deploy()
-        && let Some(url) = protection::open_listener(&wanted.spec)
-        && let Some(reason) = first_boot_state::seed_refusal()
-    {
-        let cause = format!(
-            "without its seed, this host would let anybody on the network write to {url}. The first boot said: {reason}"
-        );
-        return Err(CommandError::refused(cause)
-            .hint(Hint::text(format!(
-                "correct the seed and reboot, or write its settings to {}",
-                paths::CONFIG_FILE
-            )))
-            .hint(Hint::text(
-                "to start an open host, set listen.accept_unauthenticated = true",
-            )));
-    }
-    Ok(())
 }
 
 /// The users are in the store, and a later start of the server would not change them.

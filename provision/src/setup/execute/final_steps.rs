@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::applications::{Revocations, single_host};
+use crate::applications::{Revocations, authentication, single_host};
 use crate::client::{MemberAddress, MemberClient, MemberStatus, MembershipClient};
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::{Cluster, Spec};
@@ -39,6 +39,15 @@ pub(crate) fn execute(
                     let cause = format!("the settings are applied, but not [[clients]]: {}", error.cause());
                     CommandError::new(ErrorKind::PartlyDone, cause).with_hints(error.hints().to_vec())
                 })?;
+            }
+            FinalStep::EnableAuthentication => {
+                let was_disabled = authentication::enable(spec).map_err(|error| {
+                    let cause = format!("the settings are applied, but authentication is not enabled: {error}");
+                    CommandError::new(ErrorKind::PartlyDone, cause).hint(Hint::text("run this again"))
+                })?;
+                if !was_disabled {
+                    outcome = (StepStatus::Ok, "authentication is enabled".to_owned());
+                }
             }
             FinalStep::FinishFirstBoot => first_boot_state::mark_done("an operator")?,
             FinalStep::ProtectAdoptedMember => {

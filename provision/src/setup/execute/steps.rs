@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::command::{ErrorKind, Failure, Hint, shell_command};
 use crate::config::ClusterRecord;
 use crate::host::facts::{FactsError, recorded_state, write_state};
-use crate::host::render::{Access, DesiredState};
+use crate::host::render::{Access, DesiredState, desired::DesiredFile};
 use crate::host::state::{FixedAccess, Sha256Hex, State, UnfinishedRun};
 use crate::host::{Entry, FileAttributes, Host, HostError, UnitAction};
 use crate::setup::plan::{Phase, Plan, ServerInputs, Step, WriteReason};
@@ -251,10 +251,12 @@ fn finish(
     );
 
     let enabled = desired.units.iter().filter(|unit| unit.enabled);
+    let is_operators_file = |file: &DesiredFile| file.path == paths::CONFIG_FILE;
     let mut after = State {
         files,
         enabled_units: Some(enabled.map(|unit| unit.name.to_owned()).collect()),
         protections: Some(desired.protections.clone()),
+        has_closed_defaults: before.has_closed_defaults || desired.files.iter().any(is_operators_file),
         unfinished: None,
         // A step may have asked for a store.
         has_had_store: Some(plan.has_had_store || recorded_state(host)?.has_had_store == Some(true)),

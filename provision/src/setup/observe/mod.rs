@@ -14,7 +14,7 @@ pub(crate) mod unit_overrides;
 use super::confirm::reload;
 use super::plan::{Goal, MemberFacts, PlanOptions};
 use super::{Request, first_boot_state};
-use crate::applications::single_host;
+use crate::applications::{authentication, single_host};
 use crate::backup::local_member::OwnUrls;
 use crate::checks::has_data;
 use crate::client::{MemberAddress, MemberClient, MemberStatus, MembershipClient};
@@ -76,7 +76,37 @@ pub(super) fn host(prepared: &PreparedTarget, goal: Goal, overwrite_drift: bool)
 pub(super) fn member(prepared: &PreparedTarget) -> Result<MemberFacts, CommandError> {
     let is_ready = prepared.facts.unit(SERVER_UNIT).ready;
     let status = is_ready.then(|| status_with_leader(&prepared.configuration.spec));
-    member_with(prepared, status.flatten(), clients(prepared)?)
+    let member = member_with(prepared, status.flatten(), clients(prepared)?)?;
+    Ok(MemberFacts {
+        may_lack_authentication: may_lack_authentication(prepared, member.status.as_ref())?,
+        ..member
+    })
+}
+
+/// The settings with which the member runs now, or will start.
+fn running(prepared: &PreparedTarget) -> &Spec {
+    let applied = prepared.applied.as_ref().filter(|_| store::exists(prepared));
+    &applied.unwrap_or(&prepared.configuration).spec
+}
+
+fn may_lack_authentication(prepared: &PreparedTarget, status: Option<&MemberStatus>) -> Result<bool, CommandError> {
+    let (wanted, running) = (&prepared.configuration, running(prepared));
+
+    // In a running cluster, `deploy` first gives the applications their users.
+    let is_left_to_deploy = wanted.is_from_deploy() && store::exists(prepared);
+    let is_left_to_others = is_left_to_deploy
+        || single_host::manages_users(running, &wanted.spec)
+        || status.is_some_and(|status| status.is_learner);
+    if !prepared.facts.is_live() || !wanted.spec.requires_users() || is_left_to_others {
+        return Ok(false);
+    }
+
+    // A recovery does not fail for a client that has no user.
+    let is_enabled = match wanted.version {
+        ConfigVersion::Edited => authentication::check(running)?,
+        ConfigVersion::Applied => authentication::is_enabled(running),
+    };
+    Ok(!is_enabled)
 }
 
 /// `status` is that of this host's member, if it has a leader.
@@ -100,6 +130,7 @@ pub(crate) fn member_with(
         has_data: has_data(spec),
         is_unprotected: facts.is_live() && AdoptionRecord::completed().ok().flatten().is_some_and(is_unprotected),
         clients,
+        may_lack_authentication: false,
         is_first_boot_pending: first_boot_state::is_pending(),
     })
 }
@@ -109,12 +140,7 @@ fn clients(prepared: &PreparedTarget) -> Result<single_host::Difference, Command
         return Ok(single_host::Difference::default());
     }
     let wanted = &prepared.configuration;
-    let running = prepared
-        .applied
-        .as_ref()
-        .filter(|_| store::exists(prepared))
-        .unwrap_or(wanted);
-    let difference = single_host::compare(&running.spec, &wanted.spec);
+    let difference = single_host::compare(running(prepared), &wanted.spec);
 
     // A recovery only adds what older data lacks. It takes nobody's access, and does not fail for that.
     if wanted.version == ConfigVersion::Applied {

@@ -20,6 +20,8 @@ pub(crate) struct MemberFacts {
     pub(crate) is_unprotected: bool,
     pub(crate) is_first_boot_pending: bool,
     pub(crate) clients: single_host::Difference,
+    /// Whether this host has to enable authentication, and no change of its applications does so.
+    pub(crate) may_lack_authentication: bool,
 }
 
 /// The steps that follow those of `plan`.
@@ -40,6 +42,9 @@ pub(crate) fn final_steps(
     }
     if !member.clients.changes.is_empty() {
         steps.push(FinalStep::SetClients(member.clients.changes.clone()));
+    }
+    if member.may_lack_authentication {
+        steps.push(FinalStep::EnableAuthentication);
     }
     if request.is_reload() {
         return steps;

@@ -281,6 +281,7 @@ pub(crate) enum FinalStep {
     UpdatePeerUrls(Vec<String>),
     /// With the changes in words.
     SetClients(Vec<String>),
+    EnableAuthentication,
     FinishFirstBoot,
     ProtectAdoptedMember,
 }
@@ -292,6 +293,7 @@ impl FinalStep {
             FinalStep::RecordMember => ("members", "record-member"),
             FinalStep::UpdatePeerUrls(_) => ("members", "update-peer-urls"),
             FinalStep::SetClients(_) => (single_host::PHASE, "set-clients"),
+            FinalStep::EnableAuthentication => (single_host::PHASE, "enable-authentication"),
             FinalStep::FinishFirstBoot => ("files", "finish-first-boot"),
             FinalStep::ProtectAdoptedMember => ("adopt", "protect-member"),
         }
@@ -311,6 +313,7 @@ impl fmt::Display for FinalStep {
                 )
             }
             FinalStep::SetClients(changes) => formatter.write_str(&changes.join("; ")),
+            FinalStep::EnableAuthentication => formatter.write_str("enable authentication, with the user root"),
             FinalStep::FinishFirstBoot => formatter.write_str("mark the first boot of this image as done"),
             FinalStep::ProtectAdoptedMember => formatter
                 .write_str("protect this member from the installer and the runbooks of the etcd that it has replaced, and keep that etcd's dependencies"),

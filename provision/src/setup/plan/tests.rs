@@ -7,8 +7,8 @@ use super::{ConflictKind, Goal, Plan, PlanOptions, Step, plan};
 use crate::command::Failure;
 use crate::host::facts::Facts;
 use crate::host::fake::FakeHost;
-use crate::host::render::desired::CHECK_TIMER;
 use crate::host::render::desired::PENDING_PATH;
+use crate::host::render::desired::{CERT_RENEW_TIMER, CHECK_TIMER};
 use crate::host::render::{ARCHIVE_UNIT, BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER, PKI_UNIT, REPAIR_TIMER, desired_for};
 use crate::host::{Entry, FileAttributes, Host, Target};
 use crate::paths::{self, SERVER_UNIT};
@@ -68,8 +68,10 @@ fn edit(host: &mut FakeHost, path: &str, text: &str) {
 }
 
 /// The active units of a host with the default configuration.
-const UNITS: [&str; 7] = [
+const UNITS: [&str; 9] = [
     SERVER_UNIT,
+    PKI_UNIT,
+    CERT_RENEW_TIMER,
     DEFRAG_TIMER,
     BACKUP_TIMER,
     DRILL_TIMER,
@@ -82,12 +84,17 @@ fn set(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }
 
+/// The signer runs only while it is needed, so a final step starts it after an interruption.
+fn long_running(units: &BTreeSet<String>) -> BTreeSet<String> {
+    units - &set(&[PKI_UNIT])
+}
+
 #[test]
 fn bootstrap_starts_server_and_timers() {
     let host = serving(DEFAULT_CONFIG);
     let units = set(&UNITS);
     assert_eq!(host.enabled, units);
-    assert_eq!(host.active, units);
+    assert_eq!(host.active, long_running(&units));
 }
 
 #[test]
@@ -285,14 +292,8 @@ fn changing_data_dir_without_moving_data_conflicts() {
 fn disabled_timer_is_stopped() {
     let mut host = serving(DEFAULT_CONFIG);
     apply(&mut host, "[backup]\nenabled = false\n", Goal::Configured).expect("apply");
-    assert_eq!(
-        host.enabled,
-        set(&[SERVER_UNIT, DEFRAG_TIMER, CHECK_TIMER, REPAIR_TIMER, PENDING_PATH])
-    );
-    assert_eq!(
-        host.active,
-        set(&[SERVER_UNIT, DEFRAG_TIMER, CHECK_TIMER, REPAIR_TIMER, PENDING_PATH])
-    );
+    assert_eq!(host.enabled, &set(&UNITS) - &set(&[BACKUP_TIMER, DRILL_TIMER]));
+    assert_eq!(host.active, long_running(&host.enabled));
 }
 
 #[test]
@@ -411,7 +412,11 @@ fn next_run_recovers_from_power_cut_at_any_step() {
                 .unwrap_or_else(|error| panic!("after {cut} of {changes} changes: {error}"));
             assert_eq!(plan.conflicts, [], "after {cut} changes");
             assert_eq!(host.durable(), uninterrupted.durable(), "after {cut} changes");
-            assert_eq!(host.active, uninterrupted.active, "after {cut} changes");
+            assert_eq!(
+                long_running(&host.active),
+                long_running(&uninterrupted.active),
+                "after {cut} changes"
+            );
             assert!(plan_for(&host, to, Goal::Serving).is_empty(), "after {cut} changes");
         }
     }
@@ -489,7 +494,7 @@ fn failed_start_keeps_files_and_explains_how_to_resume() {
         );
         host.failing_call = None;
         apply(&mut host, DEFAULT_CONFIG, Goal::Serving).expect("resumed run");
-        assert_eq!(host.active, set(&UNITS), "{broken}");
+        assert_eq!(long_running(&host.active), long_running(&set(&UNITS)), "{broken}");
         let facts = host.service_ids().expect("ids");
         assert!(facts.is_some());
     }
