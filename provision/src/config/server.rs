@@ -70,7 +70,7 @@ pub(crate) fn shared_ca_risk(tls: &Tls, flags: &Flags) -> Option<String> {
     let checks_name = [PEER_ALLOWED_CN, "peer-cert-allowed-hostname"]
         .iter()
         .any(|flag| flags.contains_key(*flag));
-    let risk = "clients and members share a CA, so the peer port would give any client's certificate full access";
+    let risk = "without tls.peer_ca, clients and members share a CA, so the peer port gives any client's certificate full access";
     (tls.mode == TlsMode::Files && !has_own_ca && !checks_name).then(|| risk.to_owned())
 }
 
