@@ -526,16 +526,29 @@ request() {
         cat <&3' bash "$2" "$3" "${4:-2379}"
 }
 
+# Whether provision has set the member up with TLS. Its gateway then takes no user from a certificate.
+has_tls() {
+    on "$1" grep -qs https:// /etc/holdfast-client.env
+}
+
+# put NODE KEY VALUE: as root on that host. A member without TLS may be etcd, on a host without our tools.
 put() {
     set -- "${1/#--/container}" "$2" "$3"
-    [[ "$(request "$1" /v3/kv/put '{"key":"'"$(printf '%s' "$2" | base64)"'","value":"'"$(printf '%s' "$3" | base64)"'"}')" == *revision* ]] ||
-        fail "$1 accepted no put"
+    if has_tls "$1"; then
+        on "$1" holdfast put "$2" "$3" >/dev/null
+    else
+        [[ "$(request "$1" /v3/kv/put '{"key":"'"$(printf '%s' "$2" | base64)"'","value":"'"$(printf '%s' "$3" | base64)"'"}')" == *revision* ]]
+    fi || fail "$1 accepted no put"
     ok "put $2 through $1"
 }
 
+# get NODE KEY VALUE
 get() {
     set -- "${1/#--/container}" "$2" "$3"
-    [[ "$(request "$1" /v3/kv/range '{"key":"'"$(printf '%s' "$2" | base64)"'"}')" == *"$(printf '%s' "$3" | base64)"* ]] ||
-        fail "$1 does not have $2"
+    if has_tls "$1"; then
+        [ "$(on "$1" holdfast get --print-value-only "$2")" = "$3" ]
+    else
+        [[ "$(request "$1" /v3/kv/range '{"key":"'"$(printf '%s' "$2" | base64)"'"}')" == *"$(printf '%s' "$3" | base64)"* ]]
+    fi || fail "$1 does not have $2"
     ok "$1 has $2"
 }

@@ -120,9 +120,9 @@ start_bucket() {
     on operator systemd-run --quiet --collect --unit=bucket s3_server "$(address operator):9000" /srv/s3 key "$1"
 }
 
-# bucket_setting CREDENTIALS: the value of backup.remote.
+# bucket_setting CREDENTIALS: the value of backup.remote. Tests read and damage the objects, so they are not encrypted.
 bucket_setting() {
-    echo "{ kind = \"s3\", endpoint = \"http://$(address operator):9000\", bucket = \"backups\", credentials = \"$1\" }"
+    echo "{ kind = \"s3\", endpoint = \"http://$(address operator):9000\", bucket = \"backups\", credentials = \"$1\", encrypt_to = [] }"
 }
 
 # add_bucket_to_file CREDENTIALS: the backups and the log archive go to the bucket.
