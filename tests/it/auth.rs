@@ -642,7 +642,7 @@ async fn maintenance_permissions_match_etcd_3_7() {
 }
 
 /// [WA-4], [WA-5], [W12]
-async fn watch_permission_is_checked_only_at_creation(product: Product) {
+async fn watcher_needs_read_permission(product: Product) {
     let (_member, client, root) = start_with_auth(product).await;
     add_user_with(product, &client, &root, (Read as i32, "a", "c")).await;
     let user = authenticate(&client, "u", "pw").await.expect("a token");
@@ -658,7 +658,17 @@ async fn watch_permission_is_checked_only_at_creation(product: Product) {
     );
     let list = vec![(AuthCall::RevokeRole("u", "r"), "ok"), (AuthCall::Put("a"), "ok")];
     expect_responses(product, &client, &root, list).await;
-    assert_eq!(stream.next().await.events.len(), 1, "{product:?}");
+    let response = stream.next().await;
+    let expected = if product == Product::Holdfast {
+        (0, text)
+    } else {
+        (1, "")
+    };
+    assert_eq!(
+        (response.events.len(), response.cancel_reason.as_str()),
+        expected,
+        "{product:?}"
+    );
 
     let mut nobody = WatchSession::open(&client, watch("a", "", 0)).await;
     let text = "rpc error: code = InvalidArgument desc = etcdserver: user name is empty";
@@ -667,7 +677,7 @@ async fn watch_permission_is_checked_only_at_creation(product: Product) {
     let text = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
     assert_eq!(stranger.created().await.cancel_reason, text, "{product:?}");
 }
-test_both_products!(watch_permission_is_checked_only_at_creation);
+test_both_products!(watcher_needs_read_permission);
 
 /// Expired leases are revoked, and their keys deleted, without a request by a user.
 async fn leases_expire_with_auth_enabled(product: Product) {

@@ -64,6 +64,7 @@ mod rejoining;
 mod reload;
 mod replay;
 mod restore_origins;
+mod revocation;
 mod runbook_commands;
 mod schemas;
 mod scripts;

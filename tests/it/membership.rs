@@ -24,7 +24,7 @@ use tonic::{Code, Status};
 
 /// More entries than a leader sends to a paused member. With fewer, the member finds them all in its socket when it
 /// resumes, and needs no snapshot.
-const PUTS_BEYOND_WINDOW: i64 = consensus::Limits::DEFAULT.appends_in_flight as i64 + 200;
+pub(crate) const PUTS_BEYOND_WINDOW: i64 = consensus::Limits::DEFAULT.appends_in_flight as i64 + 200;
 
 const HOLDFAST: Product = Product::Holdfast;
 
@@ -395,7 +395,7 @@ async fn defrag_during_snapshot_install_loses_no_data() {
 
 /// Waits until the leader no longer retains log entries for a member. It retains them for two election timeouts after
 /// the member's last response.
-async fn wait_until_considered_inactive() {
+pub(crate) async fn wait_until_considered_inactive() {
     tokio::time::sleep(Duration::from_millis(2500)).await;
 }
 

@@ -10,10 +10,12 @@ use timespec::timeline::ClockId;
 use tokio::sync::Semaphore;
 use tonic::{Response, Status};
 
+use crate::handle::credentials::Credentials;
 use crate::handle::local_member::LocalMember;
 use crate::handle::status::run_blocking;
 use crate::revision_log::RevisionLog;
 use crate::rpc::wire;
+use crate::threads::views::AppliedState;
 
 /// Maximum bytes of changes in one response. A single change may exceed it.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -31,9 +33,20 @@ impl ChangeFinder {
         ChangeFinder { member, scan_permits }
     }
 
-    /// Returns the next page of changes. The caller must already have checked that the client may read the keys.
-    pub(super) async fn find(&self, request: PastChangesRequest) -> Result<Response<PastChangesResponse>, Status> {
+    /// Returns the next page of changes, if the client may read the keys.
+    pub(super) async fn find(
+        &self,
+        credentials: &Credentials,
+        request: PastChangesRequest,
+    ) -> Result<Response<PastChangesResponse>, Status> {
         let keys = key_range(request.key, request.range_end);
+        let require_read = |state: &AppliedState| {
+            self.member
+                .caller_in(state, credentials)?
+                .require_read_range(state, &keys)
+        };
+        require_read(&self.member.state())?;
+
         let newest = usize::try_from(request.newest).unwrap_or(usize::MAX);
         if newest > 0 && !matches!(keys, KeyRange::Single(_)) {
             let text = "the newest changes can be selected for one key, not for a range";
@@ -48,7 +61,9 @@ impl ChangeFinder {
             KeyRange::Single(_) => None,
             _ => self.scan_permits.clone().acquire_owned().await.ok(),
         };
+        // The client may have lost its permission while it waited for another scan.
         let state = self.member.state();
+        require_read(&state)?;
         let mut left_out = 0;
         if let KeyRange::Single(key) = &keys
             && newest > 0

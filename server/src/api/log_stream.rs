@@ -14,6 +14,7 @@ use storage::wal::{self, EntryKind, SnapshotPoint, TailError, Term, WalTailer};
 use timespec::timeline::ClockReading;
 use tonic::Status;
 
+use crate::handle::credentials::Credentials;
 use crate::handle::local_member::LocalMember;
 use crate::handle::status::run_blocking;
 use crate::revision_log::stamp;
@@ -34,6 +35,7 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 /// client is behind. When the member stops, the stream ends after the last applied entry.
 pub(super) async fn open(
     member: Arc<LocalMember>,
+    credentials: Credentials,
     request: PastLogRequest,
 ) -> Result<impl Stream<Item = Result<PastLogResponse, Status>>, Status> {
     let after = SnapshotPoint {
@@ -45,6 +47,7 @@ pub(super) async fn open(
     let tailer = tailer.inspect_err(|error| report_if_damage(error, &member.metrics));
     let stream = LogStream {
         member,
+        credentials,
         tailer: tailer.map_err(|error| tail_error_status(&error))?,
         unchecked: Some(request).filter(|request| request.after_checksum != 0),
         read_at: clock::monotonic(),
@@ -61,6 +64,7 @@ pub(super) async fn open(
 
 struct LogStream {
     member: Arc<LocalMember>,
+    credentials: Credentials,
     tailer: WalTailer,
     /// The request, kept until its `after_checksum` has been compared with the entry in the log.
     unchecked: Option<PastLogRequest>,
@@ -89,6 +93,8 @@ impl LogStream {
             .ok()
             .and_then(Result::ok);
         let state = current.clone().unwrap_or_else(|| member.state());
+        // The message has only entries up to this state, so none that follows a revocation.
+        member.caller_in(&state, &self.credentials)?.require_root(&state)?;
         let applied = wal::Index(state.applied.index);
         if current.is_some() && applied < self.tailer.last().index {
             return Err(Status::failed_precondition(format!(

@@ -209,6 +209,8 @@ impl maintenance_server::Maintenance for MaintenanceService {
         caller.require_root(&self.member.state())?;
         let permit = acquire(&self.snapshots).await;
         let committed = self.member.flush().await?;
+        // The snapshot may have writes that follow a revocation during these waits.
+        self.member.caller(&request)?.require_root(&self.member.state())?;
         let (sender, receiver) = mpsc::channel(BLOB_QUEUE_MAX);
         let member = self.member.clone();
         tokio::task::spawn_blocking(move || {

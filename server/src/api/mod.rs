@@ -209,8 +209,16 @@ impl Api {
 
 /// Whether calls of this method may still check permissions long after they have started.
 fn is_long_lived(call: &RpcMethod) -> bool {
-    let method = call.method.as_str();
-    matches!(method, "Watch" | "LeaseKeepAlive" | "Lock" | "Campaign" | "Observe") && !call.service.starts_with("grpc.")
+    const METHODS: [&str; 7] = [
+        "Watch",
+        "LeaseKeepAlive",
+        "Lock",
+        "Campaign",
+        "Observe",
+        "Log",
+        "Snapshot",
+    ];
+    METHODS.contains(&call.method.as_str()) && !call.service.starts_with("grpc.")
 }
 
 /// Checks a call's metadata.

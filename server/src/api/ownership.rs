@@ -222,13 +222,8 @@ impl OwnershipCall {
                 return Err(Status::unknown("lost watcher waiting for delete"));
             };
             if response.canceled {
-                // Without a reason, the watch was canceled because its start revision was compacted. Return `Ok`, so
-                // that the caller checks the queue again.
-                return if response.cancel_reason.is_empty() {
-                    Ok(())
-                } else {
-                    Err(Status::unknown(response.cancel_reason))
-                };
+                // The start revision was compacted. Return `Ok`, so that the caller checks the queue again.
+                return Ok(());
             }
             let ended = |event: &proto::mvccpb::Event| event.r#type() == EventType::Delete;
             if response.events.iter().any(ended) {

@@ -12,6 +12,7 @@ use tonic::{Request, Response, Status, async_trait};
 
 use super::changes::ChangeFinder;
 use super::log_stream;
+use crate::handle::credentials::Credentials;
 use crate::handle::local_member::LocalMember;
 
 pub(super) struct PastService {
@@ -50,10 +51,8 @@ impl past_server::Past for PastService {
     }
 
     async fn changes(&self, request: Request<PastChangesRequest>) -> Result<Response<PastChangesResponse>, Status> {
-        let caller = self.member.caller(&request)?;
-        let request = request.into_inner();
-        caller.require_read(&self.member.state(), &request.key, &request.range_end)?;
-        self.changes.find(request).await
+        let credentials = Credentials::from_request(&request).into_owned();
+        self.changes.find(&credentials, request.into_inner()).await
     }
 
     type LogStream = Pin<Box<dyn Stream<Item = Result<PastLogResponse, Status>> + Send>>;
@@ -61,7 +60,8 @@ impl past_server::Past for PastService {
     async fn log(&self, request: Request<PastLogRequest>) -> Result<Response<Self::LogStream>, Status> {
         let caller = self.member.caller(&request)?;
         caller.require_root(&self.member.state())?;
-        let stream = log_stream::open(self.member.clone(), request.into_inner()).await?;
+        let credentials = Credentials::from_request(&request).into_owned();
+        let stream = log_stream::open(self.member.clone(), credentials, request.into_inner()).await?;
         Ok(Response::new(Box::pin(stream)))
     }
 }

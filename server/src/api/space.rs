@@ -8,10 +8,12 @@ use proto::holdfastpb::{SpaceUsage, SpaceUsageRequest, SpaceUsageResponse, Space
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, async_trait};
 
+use crate::handle::credentials::Credentials;
 use crate::handle::local_member::LocalMember;
 use crate::handle::status::run_blocking;
 use crate::rpc::prefix::prefix_range;
 use crate::telemetry::usage::{KeyUsage, ScanOptions, UsageByPrefix, directory, total};
+use crate::threads::views::AppliedState;
 
 /// Maximum concurrent scans; further callers wait.
 const CONCURRENT_SCANS_MAX: usize = 1;
@@ -31,10 +33,16 @@ impl SpaceService {
 #[async_trait]
 impl space_server::Space for SpaceService {
     async fn usage(&self, request: Request<SpaceUsageRequest>) -> Result<Response<SpaceUsageResponse>, Status> {
-        let caller = self.member.caller(&request)?;
+        let credentials = Credentials::from_request(&request).into_owned();
         let SpaceUsageRequest { prefix, top } = request.into_inner();
         let (first, end) = prefix_range(&prefix);
-        caller.require_read(&self.member.state(), &first.into(), &end.into())?;
+        let (first, end) = (first.into(), end.into());
+        let require_read = |state: &AppliedState| {
+            self.member
+                .caller_in(state, &credentials)?
+                .require_read(state, &first, &end)
+        };
+        require_read(&self.member.state())?;
         let permit = self
             .scan_permits
             .clone()
@@ -42,7 +50,9 @@ impl space_server::Space for SpaceService {
             .await
             .expect("the semaphore is never closed");
         let minute_ago = self.member.revision_a_minute_ago();
+        // The client may have lost its permission while it waited for another scan.
         let state = self.member.state();
+        require_read(&state)?;
         let revision = state.view.revision();
         let revision_log = self.member.revision_log.clone();
         let scanned = run_blocking(move || {

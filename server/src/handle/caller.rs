@@ -1,7 +1,7 @@
 //! The caller of a request, and its permissions.
 
 use bytes::Bytes;
-use mvcc::LeaseId;
+use mvcc::{KeyRange, LeaseId};
 use state_machine::{Identity, RequestError, Txn, key_range};
 use tonic::Status;
 
@@ -53,8 +53,12 @@ impl Caller {
 
     /// Accepts callers that may read `key`, or the whole range given by a request's `key` and `range_end`.
     pub(crate) fn require_read(&self, state: &AppliedState, key: &Bytes, end: &Bytes) -> Result<(), Status> {
-        let keys = key_range(key.clone(), end.clone());
-        let checked = state.auth.check_read(self.identity(), &keys);
+        self.require_read_range(state, &key_range(key.clone(), end.clone()))
+    }
+
+    /// Accepts callers that may read all of `keys`.
+    pub(crate) fn require_read_range(&self, state: &AppliedState, keys: &KeyRange) -> Result<(), Status> {
+        let checked = state.auth.check_read(self.identity(), keys);
         checked.map_err(from_request_error)
     }
 

@@ -317,6 +317,7 @@ impl ApplyThread {
             self.publish();
             self.update_quota_guard()?;
             self.count_put_bytes(&keys);
+            // After the state, so that a stream sees a revocation before any event that follows it in the log.
             self.watches.publish(self.views.load().view.clone(), keys);
             // Update the applied index before responding: consensus accepts one membership change at a time, and a
             // client may request the next change as soon as it has its result. `raft_thread` polls this index whenever
@@ -515,8 +516,12 @@ impl ApplyThread {
     fn publish(&mut self) {
         let applied = self.apply_loop.applied().index;
         self.metrics.server.proposals_applied.set(applied);
-        self.views
-            .publish(AppliedState::from_machine(self.apply_loop.machine_mut()));
+        let state = AppliedState::from_machine(self.apply_loop.machine_mut());
+        let has_new_permissions = state.auth.version() != self.views.load().auth.version();
+        self.views.publish(state);
+        if has_new_permissions {
+            self.watches.wake_streams();
+        }
     }
 
     /// Processes the results of `commit_thread`.

@@ -27,7 +27,7 @@ pub use alarm::{Alarm, AlarmKind, Alarms};
 pub use apply::{
     AppliedEntry, AuthoredRevisions, Downgrade, LogPosition, StateMachine, StateMachineSettings, read_position,
 };
-pub use auth::{Auth, AuthChange, NewPassword, PasswordCheck, ROOT, Role, User};
+pub use auth::{Auth, AuthChange, AuthVersion, NewPassword, PasswordCheck, ROOT, Role, User};
 pub use command::{
     AlarmRequest, AuthRequest, Command, CommandError, Compare, CompareOperand, CompareOperator, DeleteRange, Identity,
     Operation, Permission, PermissionKind, Put, PutLease, Request, RequestId, Txn, TxnRange, decode_member_change,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use mvcc::Revision;
+use mvcc::{KeyRange, Revision};
 
 use crate::catch_up::{CatchUp, CatchUpStep, UnsyncedWatcher};
 use crate::event::EncodedEvents;
@@ -140,6 +140,14 @@ impl WatcherStream {
         self.watchers.len()
     }
 
+    /// The ID and the keys of each watcher that can still receive events.
+    pub fn watched_keys(&self) -> impl Iterator<Item = (i64, &KeyRange)> {
+        self.watchers
+            .iter()
+            .filter(|(_, watcher)| watcher.phase != SyncState::Compacted)
+            .map(|(id, watcher)| (*id, &watcher.interest.keys))
+    }
+
     /// The number of watchers that are behind and must read their missed events from history.
     #[must_use]
     pub fn unsynced_count(&self) -> usize {
@@ -256,6 +264,7 @@ impl WatcherStream {
                 self.notify_idle_watchers(revision, sink);
             }
             Delivery::Lost(from) => self.fall_behind(from),
+            Delivery::Wake => {}
             Delivery::Stop => return Err(Stopped),
         }
         Ok(())

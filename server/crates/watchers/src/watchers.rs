@@ -42,6 +42,8 @@ struct Inbox {
     bytes: usize,
     /// The first and the last revision that were dropped.
     lost: Option<(Revision, Revision)>,
+    /// See [`Watchers::wake_streams`].
+    wakes_streams: bool,
     /// The number of open streams.
     streams: usize,
     next_stream: u64,
@@ -56,6 +58,7 @@ pub struct PendingDeliveries {
     commands: Vec<(StreamId, Command)>,
     batches: VecDeque<Batch>,
     lost: Option<(Revision, Revision)>,
+    wakes_streams: bool,
 }
 
 /// Revisions that were applied together, and the state after them.
@@ -138,11 +141,18 @@ impl Watchers {
         }
     }
 
+    /// Makes sure that each open stream takes another delivery from its queue, even if no key changes.
+    pub fn wake_streams(&self) {
+        let mut inbox = self.lock_inbox();
+        inbox.wakes_streams = true;
+        unlock_and_wake(inbox);
+    }
+
     /// Drains the inbox. The result of the previous call must have been delivered. If the inbox is empty, registers
     /// `waker` for the next arrival.
     pub fn take(&self, waker: &Waker) -> Option<PendingDeliveries> {
         let mut inbox = self.lock_inbox();
-        if inbox.commands.is_empty() && inbox.batches.is_empty() && inbox.lost.is_none() {
+        if inbox.commands.is_empty() && inbox.batches.is_empty() && inbox.lost.is_none() && !inbox.wakes_streams {
             inbox.idle_waker = Some(waker.clone());
             return None;
         }
@@ -160,6 +170,7 @@ impl Watchers {
             batches: std::mem::take(&mut inbox.batches),
             // No changes are queued while `lost` is set, so the dropped revisions come after all of `batches`.
             lost: inbox.lost.take(),
+            wakes_streams: std::mem::take(&mut inbox.wakes_streams),
         })
     }
 
@@ -181,6 +192,9 @@ impl Watchers {
         groups.wake_readers();
         if let Some((from, to)) = pending.lost {
             groups.mark_lost(from, to);
+        }
+        if pending.wakes_streams {
+            groups.wake_streams();
         }
         stats
     }

@@ -44,11 +44,15 @@ impl InProcessWatch {
     /// The next response; `None` when the stream has ended.
     ///
     /// # Errors
-    /// Returns the status that ended the stream.
+    /// Returns the status that ended the stream, or the reason for which the watcher was rejected or cancelled.
     pub(in crate::api) async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         loop {
             if let Some(message) = self.take_message() {
-                return decode(message).map(Some);
+                let response: WatchResponse = decode(message)?;
+                if !response.cancel_reason.is_empty() {
+                    return Err(Status::unknown(response.cancel_reason));
+                }
+                return Ok(Some(response));
             }
             match self.chunks.recv().await {
                 Some(ResponseChunk::Data(data)) => self.buffer.extend_from_slice(&data),

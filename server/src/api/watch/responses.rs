@@ -16,16 +16,24 @@ pub(super) struct ResponseWriter<'a> {
     member: &'a LocalMember,
     /// The encoded cluster and member ids for the headers.
     ids: &'a [u8],
+    /// The raft term for the headers of events.
+    term: u64,
     sink: &'a mut dyn ResponseSink,
     /// The number of events sent. An event counts once for each watcher that receives it.
     pub(super) events: usize,
 }
 
 impl<'a> ResponseWriter<'a> {
-    pub(super) fn new(member: &'a LocalMember, ids: &'a [u8], sink: &'a mut dyn ResponseSink) -> ResponseWriter<'a> {
+    pub(super) fn new(
+        member: &'a LocalMember,
+        ids: &'a [u8],
+        term: u64,
+        sink: &'a mut dyn ResponseSink,
+    ) -> ResponseWriter<'a> {
         ResponseWriter {
             member,
             ids,
+            term,
             sink,
             events: 0,
         }
@@ -39,7 +47,7 @@ impl WatchSink for ResponseWriter<'_> {
             header: WatchHeader {
                 ids: self.ids,
                 revision: events.revision.0,
-                term: self.member.views.load().applied.term,
+                term: self.term,
             },
             encoded: events.encoded,
             fragment_bytes_max: events.fragment.then_some(part_bytes_max),

@@ -13,14 +13,15 @@ use mvcc::Revision;
 use proto::etcdserverpb::watch_create_request::FilterType;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use state_machine::key_range;
+use state_machine::{AuthVersion, key_range};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Status};
-use watchers::{Delivery, NewWatcher, ProgressMark, WatchFilter, WatchSink, WatcherStream, is_empty_range};
+use watchers::{Delivery, NewWatcher, ProgressMark, WatchFilter, WatcherStream, is_empty_range};
 
 use super::responses::{NO_WATCHER, ResponseWriter};
 use super::{frames, history};
+use crate::handle::credentials::Credentials;
 use crate::handle::local_member::LocalMember;
 use crate::handle::status::{from_join_error, from_request_error};
 use crate::http::ResponseSink;
@@ -30,6 +31,7 @@ use crate::sys::memory_budget::Reservation;
 use crate::sys::random;
 use crate::telemetry::metrics::StreamApi;
 use crate::threads::requests::SubmitError;
+use crate::threads::views::AppliedState;
 
 /// The measured memory of an idle stream, and of a watcher without its keys.
 const STREAM_BYTES: usize = 3000;
@@ -40,6 +42,10 @@ pub(super) struct WatchSession {
     member: Arc<LocalMember>,
     /// Metadata and certificate of the call.
     head: Request<()>,
+    /// Each watcher was permitted at this version, or at a later one.
+    checked_auth: AuthVersion,
+    /// The raft term for response headers, as of the last check.
+    term: u64,
     /// The encoded cluster and member ids for response headers.
     ids: Vec<u8>,
     stream: WatcherStream,
@@ -65,7 +71,10 @@ impl WatchSession {
         let ticks = jittered_interval(member.limits().progress_interval);
         let identity = member.identity();
         let mut memory = member.watcher_memory.reservation();
+        let state = member.state();
         WatchSession {
+            checked_auth: state.auth.version(),
+            term: state.applied.term,
             memory: memory.grow(STREAM_BYTES).map(|()| memory),
             watcher_bytes: HashMap::new(),
             ids: frames::encode_ids(identity.cluster.0, identity.member.0),
@@ -94,7 +103,7 @@ impl WatchSession {
             if self.stream.has_unsent() {
                 // The client has read the earlier responses, so restart its read deadline.
                 self.permit.mark_sending(sink.disconnect());
-                let mut responses = ResponseWriter::new(&self.member, &self.ids, sink);
+                let mut responses = ResponseWriter::new(&self.member, &self.ids, self.term, sink);
                 self.stream.send_unsent(&mut responses);
                 self.update_slow_metric();
                 continue;
@@ -114,14 +123,17 @@ impl WatchSession {
             return Ok(false);
         };
         let started = clock::monotonic();
-        let mut responses = ResponseWriter::new(&self.member, &self.ids, sink);
+        let mut events = 0;
         loop {
             if let Delivery::Lost(from) = delivery {
                 tracing::debug!(from = from.0, "a watch stream is slow");
             }
+            self.enforce_permissions(sink)?;
+            let mut responses = ResponseWriter::new(&self.member, &self.ids, self.term, sink);
             let delivered = self.stream.deliver(delivery, &mut responses);
             delivered.map_err(|_stopped| SubmitError::Stopped)?;
-            if responses.is_full() || self.stream.has_unsent() {
+            events += responses.events;
+            if sink.is_full() || self.stream.has_unsent() {
                 break;
             }
             delivery = match self.stream.try_next() {
@@ -129,9 +141,35 @@ impl WatchSession {
                 None => break,
             };
         }
-        self.record_send(responses.events, started);
+        self.record_send(events, started);
         self.update_slow_metric();
         Ok(true)
+    }
+
+    /// Cancels the watchers whose keys the caller may no longer read. Fails if the caller is no user any more, because
+    /// the stream is then of no further use.
+    ///
+    /// Must be called between receiving events and sending them. A state is published before its events, so the current
+    /// state has every revocation that precedes these events in the log.
+    fn enforce_permissions(&mut self, sink: &mut dyn ResponseSink) -> Result<(), Status> {
+        let state = self.member.views.load();
+        self.term = state.applied.term;
+        let version = state.auth.version();
+        if std::mem::replace(&mut self.checked_auth, version) == version || self.stream.watcher_count() == 0 {
+            return Ok(());
+        }
+
+        let caller = self.member.caller_in(&state, &Credentials::from_request(&self.head))?;
+        caller.require_user(&state)?;
+        let denied: Vec<(i64, Status)> = self
+            .stream
+            .watched_keys()
+            .filter_map(|(id, keys)| Some((id, caller.require_read_range(&state, keys).err()?)))
+            .collect();
+        for (id, status) in denied {
+            self.cancel(id, cancel_reason(&status), sink);
+        }
+        Ok(())
     }
 
     /// Sends the events of a finished history read. Returns false if no read has finished.
@@ -150,10 +188,11 @@ impl WatchSession {
         self.step = None;
         let (step, permit) = found.map_err(|lost| from_join_error(&lost))??;
         self.permit = permit;
+        self.enforce_permissions(sink)?;
         let events = step.events() as u64;
         self.member.metrics().watch.events.inc_by(events);
         let started = clock::monotonic();
-        let mut responses = ResponseWriter::new(&self.member, &self.ids, sink);
+        let mut responses = ResponseWriter::new(&self.member, &self.ids, self.term, sink);
         self.stream.apply_catch_up(step, &mut responses);
         if responses.events > 0 {
             self.record_send(responses.events, started);
@@ -181,7 +220,7 @@ impl WatchSession {
         let started = clock::monotonic();
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => self.create(&request, sink),
-            Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id, sink),
+            Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id, String::new(), sink),
             Some(RequestUnion::ProgressRequest(_)) => self.mark(ProgressMark::Requested),
             None => {}
         }
@@ -230,11 +269,7 @@ impl WatchSession {
 
     /// Checks a request to create a watcher. Returns the watcher's id and interest, or the reason for rejecting the
     /// request.
-    fn check(
-        &mut self,
-        request: &WatchCreateRequest,
-        state: &crate::threads::views::AppliedState,
-    ) -> Result<(i64, WatchFilter), String> {
+    fn check(&mut self, request: &WatchCreateRequest, state: &AppliedState) -> Result<(i64, WatchFilter), String> {
         if request.start_revision < 0 {
             let status = from_request_error(state_machine::RequestError::Compacted);
             return Err(status.message().to_owned());
@@ -276,7 +311,8 @@ impl WatchSession {
         Ok((id, interest))
     }
 
-    fn cancel(&mut self, id: i64, sink: &mut dyn ResponseSink) {
+    /// `reason` is empty if the client has asked for the cancellation.
+    fn cancel(&mut self, id: i64, reason: String, sink: &mut dyn ResponseSink) {
         if !self.stream.cancel(id) {
             return;
         }
@@ -289,6 +325,7 @@ impl WatchSession {
             header: self.member.header(revision),
             watch_id: id,
             canceled: true,
+            cancel_reason: reason,
             ..Default::default()
         };
         frames::send(&response, sink);

@@ -37,6 +37,13 @@ pub struct Auth {
     loaded_revision: u64,
 }
 
+/// See [`Auth::version`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AuthVersion {
+    revision: u64,
+    enabled: bool,
+}
+
 /// A user.
 pub struct User {
     /// The stored password hash. It is a bcrypt hash, unless another member wrote a different value to the raft log.
@@ -117,6 +124,15 @@ impl Auth {
     /// The auth revision: starts at 1 and increases with each change of users and roles.
     pub fn revision(&self) -> u64 {
         self.revision
+    }
+
+    /// Differs between two states of a cluster if their permissions may differ. The revision alone does not, because
+    /// enabling authentication keeps it.
+    pub fn version(&self) -> AuthVersion {
+        AuthVersion {
+            revision: self.revision,
+            enabled: self.enabled,
+        }
     }
 
     /// A user by name.
