@@ -425,6 +425,56 @@ async fn unary_call_works_over_websocket() {
     assert!(response.to_text().expect("text").contains("YmFy"), "{response}");
 }
 
+/// [HT-12]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn foreign_web_page_can_neither_read_nor_write() {
+    use tokio_tungstenite::tungstenite::client::IntoClientRequest;
+    let cluster = PRODUCTION
+        .plaintext("a page has no certificate")
+        .cluster(&[Product::Holdfast; 3], &[])
+        .await;
+    let (member, other) = (&cluster.members[0], &cluster.members[1]);
+    let client = member.client();
+    client.put("a", "b").await.expect("a put");
+    let post = |path: &str, origin: &str| {
+        let headers = [("Origin", origin), ("Content-Type", "text/plain")];
+        http::post(&member.endpoint(), path, &headers, br#"{"key":"YQ=="}"#)
+    };
+
+    for origin in ["https://page.example", "http://127.0.0.1:1", "null"] {
+        for path in ["/v3/kv/range", "/v3/kv/deleterange", "/v3beta/kv/deleterange"] {
+            let response = post(path, origin);
+            assert_eq!(response.status, 403, "{origin} {path}");
+            assert!(response.body.contains("--cors") && !response.head.contains("access-control"));
+        }
+        assert!(!post("/metrics", origin).head.contains("access-control"));
+        let peer = http::post(&member.peer_endpoint(), "/raft", &[("Origin", origin)], b"");
+        assert_eq!(peer.status, 403);
+
+        let url = format!("ws://{}/v3/kv/range", member.endpoint());
+        let mut request = url.into_client_request().expect("a URL");
+        request
+            .headers_mut()
+            .insert("origin", origin.parse().expect("a header"));
+        let stream = tokio::net::TcpStream::connect(member.endpoint()).await;
+        let opened = tokio_tungstenite::client_async(request, stream.expect("listens")).await;
+        let error = opened.expect_err("refused").to_string();
+        assert!(error.contains("403"), "{error}");
+    }
+    assert_eq!(client.value_of("a").await.expect("still there"), "b");
+
+    // The status page calls its own member, and the others.
+    for origin in [member.url(), other.url()] {
+        let response = post("/v3/kv/range", &origin);
+        assert_eq!(response.status, 200, "{origin}");
+        assert!(
+            response
+                .head
+                .contains(&format!("access-control-allow-origin: {origin}"))
+        );
+    }
+}
+
 /// [HT-11], [HT-12], [HT-13], [A11]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs curl"]

@@ -152,7 +152,8 @@ async fn page_is_served_only_with_its_flag() {
 async fn certificate_identifies_the_user_only_for_the_members_own_origin() {
     require!("curl");
     let fixture = PRODUCTION.single_member("each member checks its own requests");
-    let member = fixture.start_with(HOLDFAST, &["--status-page"]).await;
+    // Not even an origin that may use the gateway gets the browser's certificate.
+    let member = fixture.start_with(HOLDFAST, &["--status-page", "--cors=*"]).await;
     let (url, address) = (member.url(), member.address());
     let file = |name: &str| pki::directory().join(name).display().to_string();
     let (ca, certificate, key) = (file("ca.crt"), file("client.crt"), file("client.key"));

@@ -212,12 +212,14 @@ async fn client_certificate_cn_is_the_user() {
             assert_eq!(response.json()["message"], "etcdserver: permission denied");
             through_gateway.extend(["--header".to_owned(), "Origin: https://page.example".to_owned()]);
         }
+        let (status, text) = if product == Product::Holdfast {
+            (403, "The Origin of the request")
+        } else {
+            (400, "CommonName of client sending a request")
+        };
         let response = server.request(&through_gateway, "/v3/kv/range").expect("a response");
-        assert_eq!(response.status, 400, "{product:?}");
-        assert!(
-            response.text().starts_with("CommonName of client sending a request"),
-            "{product:?}"
-        );
+        assert_eq!(response.status, status, "{product:?}");
+        assert!(response.text().starts_with(text), "{product:?}");
         let mut nameless = certificates.curl_tls_args("ca", Some("nameless"));
         nameless.extend(["--data".to_owned(), r#"{"key":"YQ=="}"#.to_owned()]);
         nameless.extend(["--header".to_owned(), "Accept:".to_owned()]);

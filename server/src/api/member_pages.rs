@@ -119,6 +119,15 @@ impl StatusProvider for MemberPages {
         self.member.settings.borrow().labels()
     }
 
+    fn member_urls(&self) -> Vec<String> {
+        let state = self.member.state();
+        state
+            .members
+            .iter()
+            .flat_map(|member| member.client_urls.clone())
+            .collect()
+    }
+
     fn is_guard_refusing(&self) -> bool {
         filling_prefixes(&self.member).iter().any(|filling| filling.is_refused)
     }

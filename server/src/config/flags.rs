@@ -193,8 +193,8 @@ flags! {
             "minimum TLS version";
         TLS_MAX_VERSION: Text = "tls-max-version" "TLS1.2|TLS1.3" "",
             "maximum TLS version";
-        CORS: List = "cors" "ORIGIN,…" "*",
-            "origins allowed to send cross-origin requests from a browser";
+        CORS: List = "cors" "ORIGIN,…" "",
+            "origins of web pages that may call the JSON gateway and read responses; * is any";
         HOST_WHITELIST: List = "host-whitelist" "NAME,…" "*",
             "host names that http listeners accept in requests";
         AUTH_TOKEN: Text = "auth-token" "KIND" "simple",

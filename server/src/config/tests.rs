@@ -126,7 +126,7 @@ fn defaults_match_etcd() {
         peer_tls: None,
         peer_skip_client_san_verification: false,
         peer_local_address: None,
-        cors: vec!["*".into()],
+        cors: Vec::new(),
         host_whitelist: vec!["*".into()],
         listen_client_http_urls: Vec::new(),
         enable_grpc_gateway: true,

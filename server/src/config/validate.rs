@@ -145,7 +145,7 @@ impl Config {
             tls: tls(settings, &mut notes)?,
             peer_tls: peer_tls(settings, &mut notes)?,
             peer_skip_client_san_verification: flags::PEER_SKIP_CLIENT_SAN_VERIFICATION.read(settings)?,
-            cors: allow_list(settings, flags::CORS),
+            cors: flags::CORS.parts(settings),
             host_whitelist: allow_list(settings, flags::HOST_WHITELIST),
             listen_client_http_urls: urls(settings, flags::LISTEN_CLIENT_HTTP_URLS, ClientUrl::to_listen)?,
             enable_grpc_gateway: flags::ENABLE_GRPC_GATEWAY.read(settings)?,

@@ -41,6 +41,11 @@ pub(crate) trait StatusProvider: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// The client URLs that the members of the cluster advertise.
+    fn member_urls(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Whether the quota guard refuses any writes.
     fn is_guard_refusing(&self) -> bool {
         false
@@ -120,7 +125,7 @@ impl Versions {
 /// The kind of listener that received a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ListenerKind {
-    /// A client listener: serves all endpoints and allows cross-origin requests.
+    /// A client listener: serves all endpoints.
     Clients,
     /// A metrics listener: serves only metrics and health checks.
     Monitoring,
@@ -165,6 +170,13 @@ pub(super) fn misdirected(host: &str) -> BufferedResponse {
          Use a name in --host-whitelist, add this name to that list, or use TLS."
     );
     plain_error(StatusCode::MISDIRECTED_REQUEST, &text)
+}
+
+/// The response to a request that a browser has sent for a page of another site.
+pub(crate) fn foreign_origin() -> BufferedResponse {
+    let text = "The Origin of the request is not allowed.\n\
+                To let that web page use the client URLs, add its origin to --cors.";
+    plain_error(StatusCode::FORBIDDEN, text)
 }
 
 /// The redirect for a path with empty, `.` or `..` segments, as from Go's `ServeMux`. Clients build such paths from an

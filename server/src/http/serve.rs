@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST, ORIGIN};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use http_body_util::Full;
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::runtime::Handle;
@@ -23,6 +23,7 @@ use super::endpoints::{self, ListenerKind, StatusProvider};
 use super::gateway;
 use super::half_close::HalfClose;
 use super::http2::unary::{FastPath, FastPathService};
+use super::origin::AllowedOrigins;
 use super::remote_address::remote_address;
 use super::request_body::RequestBody;
 use super::status_page;
@@ -56,7 +57,7 @@ impl Protocols {
 pub(crate) struct HttpPolicy {
     /// The protocols to serve.
     pub protocols: Protocols,
-    /// Origins allowed to read responses; `*` is any.
+    /// Origins that may use the listener besides the cluster's own; `*` is any.
     pub origins: Vec<String>,
     /// Host names allowed in requests without TLS; `*` is any.
     pub hosts: Vec<String>,
@@ -167,13 +168,24 @@ where
         let host = host_of(&request).unwrap_or_default();
         return endpoints::misdirected(&host).map(ResponseBody::page);
     }
-    let origin = policy.allowed_origin(request.headers());
+    let is_allowed = policy.allows_origin(&*provider, &request);
+    let origin = if policy.origins.iter().any(|origin| origin == "*") {
+        Some(HeaderValue::from_static("*"))
+    } else if is_allowed {
+        request.headers().get(ORIGIN).cloned()
+    } else {
+        None
+    };
+    let is_for_gateway = policy.gateway && gateway::is_gateway_path(request.uri().path());
     let mut response = if request.method() == Method::OPTIONS {
         Response::new(ResponseBody::Page(Full::default()))
     } else if let Some(redirect) = endpoints::redirect(request.uri()) {
         gateway::drain(request.into_body()).await;
         redirect.map(ResponseBody::page)
-    } else if policy.gateway && gateway::is_gateway_path(request.uri().path()) {
+    } else if is_for_gateway && !is_allowed {
+        gateway::drain(request.into_body()).await;
+        endpoints::foreign_origin().map(ResponseBody::page)
+    } else if is_for_gateway {
         // Run the gateway call on the runtime for calls. Health checks share the current runtime, and must not wait for
         // the call or its JSON conversion.
         let eof = HalfClose::eof_token(&request);
@@ -202,13 +214,16 @@ impl HttpPolicy {
         is_listed("*") || host_of(request).is_some_and(|host| is_listed(&host))
     }
 
-    /// The value of the CORS header for the origin of a request; `None` if it is not allowed.
-    fn allowed_origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
-        if self.origins.iter().any(|origin| origin == "*") {
-            return Some(HeaderValue::from_static("*"));
+    fn allows_origin(&self, provider: &dyn StatusProvider, request: &Request<RequestBody>) -> bool {
+        if !request.headers().contains_key(ORIGIN) {
+            return true;
         }
-        let origin = headers.get(ORIGIN)?;
-        self.origins.iter().any(|it| origin == it).then(|| origin.clone())
+        let allowed = AllowedOrigins {
+            cors: &self.origins,
+            hosts: &self.hosts,
+            member_urls: &provider.member_urls(),
+        };
+        allowed.allow(request.headers(), request.uri())
     }
 }
 

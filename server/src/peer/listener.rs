@@ -22,7 +22,7 @@ use super::{
     SERVER_VERSION, TransportSettings, full_body,
 };
 use crate::config::ETCD_VERSION;
-use crate::http::{HalfClose, ListenerConfig, RequestBody, accept_all, plain_error, redirect};
+use crate::http::{HalfClose, ListenerConfig, RequestBody, accept_all, foreign_origin, plain_error, redirect};
 use crate::sys::clock;
 use crate::telemetry::logging::format_size;
 
@@ -67,6 +67,10 @@ pub(crate) async fn serve(listener_config: ListenerConfig, transport: Transport,
 
 async fn route(transport: Transport, request: Request<RequestBody>) -> Response<BoxBody> {
     let shared = &transport.shared;
+    // Only browsers send this header, and no web page has any business with the peer protocol.
+    if request.headers().contains_key(http::header::ORIGIN) {
+        return foreign_origin().map(full_body);
+    }
     if let Some(redirect) = redirect(request.uri()) {
         return redirect.map(full_body);
     }

@@ -11,9 +11,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use http::header::{
-    AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, ORIGIN, SEC_WEBSOCKET_PROTOCOL, UPGRADE, WWW_AUTHENTICATE,
-};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, SEC_WEBSOCKET_PROTOCOL, UPGRADE, WWW_AUTHENTICATE};
 use http::{Extensions, HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::body::{Body, Frame};
@@ -31,6 +29,7 @@ use super::call_body::{self, BodySource, CallBody};
 use super::call_timeouts::{MESSAGE_TIMEOUT, parse_timeout};
 use super::client_certificate::ClientCertificate;
 use super::endpoints::StatusProvider;
+use super::origin::is_cross_origin;
 use super::remote_address::remote_address;
 use super::request_body::RequestBody;
 use super::{BoxBody, BoxError, full_body};
@@ -525,23 +524,6 @@ fn text_response(code: StatusCode, text: &str) -> Response<BoxBody> {
 fn named_certificate(extensions: &Extensions) -> Option<&ClientCertificate> {
     let certificate = extensions.get::<ClientCertificate>();
     certificate.filter(|certificate| !certificate.common_name.is_empty())
-}
-
-/// Whether a page of another origin (RFC 6454) has sent this request over TLS.
-///
-/// A page can set neither `Origin` nor the authority, and the browser has checked the latter against the server's
-/// certificate, which rules out DNS rebinding. Browsers omit the default port from both. The origin `null` never matches.
-fn is_cross_origin(headers: &HeaderMap, uri: &http::Uri) -> bool {
-    // RFC 9113, section 8.3.1: `:authority` takes precedence over `Host`.
-    let authority = match uri.authority() {
-        Some(authority) => Some(authority.as_str().as_bytes()),
-        None => headers.get(HOST).map(http::HeaderValue::as_bytes),
-    };
-    let is_own = |origin: &http::HeaderValue| {
-        let pair = origin.as_bytes().strip_prefix(b"https://").zip(authority);
-        pair.is_some_and(|(origin, own)| origin.eq_ignore_ascii_case(own))
-    };
-    !headers.get_all(ORIGIN).iter().all(is_own)
 }
 
 /// The gRPC metadata for the headers of a request.
