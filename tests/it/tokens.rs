@@ -219,7 +219,12 @@ async fn token_from_before_a_password_change_administers_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn logs_and_pages_have_no_token_or_password() {
-    let flags = ["--bcrypt-cost=4", "--log-level=debug", "--discovery-password=hunter2"];
+    let flags = [
+        "--bcrypt-cost=4",
+        "--log-level=debug",
+        "--discovery-password=hunter2",
+        "--prefix-budgets=/payroll/=1000000",
+    ];
     let mut member = FIXTURE.start_with(Product::Holdfast, &flags).await;
     let client = member.client();
     enable_auth(&client).await;
@@ -239,6 +244,7 @@ async fn logs_and_pages_have_no_token_or_password() {
     }
     let variables = http::request("GET", &member.endpoint(), "/debug/vars").body;
     assert_contains(&variables, "--discovery-password");
+    assert!(!variables.contains("payroll"), "{variables}");
     drop(stream);
     member.terminate_async().await;
     let inspected =

@@ -210,7 +210,7 @@ impl StatusProvider for MemberPages {
             .collect();
         let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft);
         let members = [
-            ("cmdline", json!(without_passwords(arguments))),
+            ("cmdline", json!(without_secrets(arguments))),
             ("file_descriptor_limit", json!(files)),
             ("memstats", json!({})),
             ("raft.status", status),
@@ -232,10 +232,15 @@ impl StatusProvider for MemberPages {
     }
 }
 
-/// Hides the values of the flags that can have a password.
-fn without_passwords(mut arguments: Vec<String>) -> Vec<String> {
+/// Hides the values of the flags that can have a password or a key prefix, because `/debug/vars` needs no user.
+fn without_secrets(mut arguments: Vec<String>) -> Vec<String> {
     const HIDDEN: &str = "[hidden]";
-    let is_secret = |flag: &str| matches!(flag.trim_start_matches('-'), "discovery-password" | "discovery-user");
+    let is_secret = |flag: &str| {
+        matches!(
+            flag.trim_start_matches('-'),
+            "discovery-password" | "discovery-user" | "prefix-budgets"
+        )
+    };
     let mut follows_flag = false;
     for argument in &mut arguments {
         let is_value = std::mem::replace(&mut follows_flag, is_secret(argument));
