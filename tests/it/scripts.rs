@@ -6,6 +6,7 @@ use std::process::Command;
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::fixture::{FAST_ELECTIONS, PRODUCTION};
 use holdfast_tests::member::Product;
+use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::{command, output, run};
 use holdfast_tests::tools::{EtcdVersion, etcd_program, holdfast};
 use prerequisites::require;
@@ -92,6 +93,28 @@ async fn log_tells_bitnamis_script_whether_the_member_is_in_its_cluster() {
     first.add_flags(&["--initial-cluster-token=another", "--log-format=json"]);
     first.launch();
     first.wait_for_log_line(r#""error":"cluster ID mismatch""#, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn root_password_in_the_environment_requires_authentication() {
+    let fixture = PRODUCTION
+        .single_member("it has no effect on other members")
+        .without_auth("the variables ask for it");
+    for name in ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"] {
+        let mut member = fixture.spawn_in(Product::Holdfast, MemberDir::new(), &[], &[(name, "hunter2")]);
+        let status = member.wait_until_ready_or_exit().await.expect("an exit");
+        assert_eq!(status.code(), Some(2));
+        assert_contains(&member.log(), &format!("{name} is set, but authentication is off"));
+        assert!(!member.log().contains("hunter2"));
+
+        member.add_environment(&[("BITNAMI_APP_NAME", "etcd")]);
+        member.launch();
+        member.wait_until_ready().await;
+    }
+
+    let mut member = PRODUCTION.single_member("as above").start(Product::Holdfast).await;
+    member.add_environment(&[("ETCD_ROOT_PASSWORD", "hunter2")]);
+    member.restart().await;
 }
 
 #[tokio::test]

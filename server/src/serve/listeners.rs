@@ -20,6 +20,7 @@ use crate::handle::local_member::LocalMember;
 use crate::http::sockets::{self, Socket, SocketOptions};
 use crate::http::{self, ConnectionBudget, ConnectionLimits, ConnectionWorkers, HttpPolicy, Protocols, StatusProvider};
 use crate::peer;
+use crate::startup::root_password;
 use crate::sys::service_notify::ServiceNotify;
 use crate::tasks::{corruption, publish};
 use crate::telemetry::metrics::Metrics;
@@ -193,6 +194,7 @@ pub(super) async fn listen_and_publish(
         Ok(published) => published?,
         Err(_) => published.await?,
     }
+    root_password::require_auth(&member.state().auth)?;
     if config.corruption_checks.at_start {
         let compared = corruption::check_at_start(member).await;
         compared.map_err(ServeError::Corrupt)?;

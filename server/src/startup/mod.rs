@@ -6,6 +6,7 @@ mod discovery_client;
 pub(crate) mod ext4_fast_commit;
 mod managed_host;
 pub(crate) mod peer_query;
+pub(crate) mod root_password;
 pub(crate) mod settings_log;
 pub(crate) mod start_error;
 pub(crate) mod v2_keys;
