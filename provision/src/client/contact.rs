@@ -116,7 +116,6 @@ pub(crate) fn contact(
 
 /// Peer URLs of the other members that this host knows of.
 pub(crate) fn other_peer_urls(spec: &Spec, record: Option<&ClusterRecord>) -> Vec<HttpUrl> {
-    let own_peer = own_peer(spec).unwrap_or_default();
     let mut peers: Vec<HttpUrl> = spec.cluster.listed().iter().map(|member| member.peer.clone()).collect();
     if let Cluster::Srv { domain, .. } = &spec.cluster {
         // A failed DNS lookup is not an error, because the other sources of peer URLs may be enough.
@@ -125,8 +124,11 @@ pub(crate) fn other_peer_urls(spec: &Spec, record: Option<&ClusterRecord>) -> Ve
     }
     let recorded = record.into_iter().flat_map(|record| &record.members);
     peers.extend(recorded.filter_map(|member| member.peer.parse().ok()));
-    let mut seen = BTreeSet::from([own_peer]);
-    peers.retain(|peer| seen.insert(peer.to_string()));
+
+    // The record of a cluster that was secured later still has its http URLs.
+    let own = own_peer(spec).and_then(|url| url.parse::<HttpUrl>().ok());
+    let mut seen = BTreeSet::from_iter(own.map(|url| url.authority()));
+    peers.retain(|peer| seen.insert(peer.authority()));
     peers
 }
 

@@ -60,7 +60,12 @@ pub(super) fn check_listen(raw: &RawListen, secure: bool, validator: &mut Valida
     ];
     for (urls, key, given) in lists {
         for url in urls {
-            if let Some((_, other)) = seen.iter().find(|(known, _)| ports_collide(known, url)) {
+            // The server can serve both schemes at one address.
+            let other_scheme = url.clone().with_tls(!url.is_https());
+            let collides = |(known, other): &&(&HttpUrl, &str)| {
+                ports_collide(known, url) && !(*other == key && **known == other_scheme)
+            };
+            if let Some((_, other)) = seen.iter().find(collides) {
                 let message = format!("{key} has {url}, but {other} already uses that port");
                 validator.reject(given.as_ref().map(Spanned::span), message);
             }

@@ -8,11 +8,13 @@ use std::sync::Arc;
 
 use super::context::Context;
 use super::file::DERIVED_KEYS;
+use super::file::listeners::{self, ACCEPT_UNAUTHENTICATED, REQUIRE_USERS};
 use super::file::settings::{Key, Settings};
 use super::history::{self, History};
 use super::remote::{Remote, Script};
 use super::{ClusterFile, HostEntry};
 use crate::command::{CommandError, shell_command};
+use crate::config::{self, HttpUrl, Spec};
 use crate::deploy::earlier_releases;
 use crate::host::state::State;
 use crate::output::StepStatus;
@@ -24,7 +26,33 @@ const MACHINE_TABLES: [&str; 4] = ["profile", "node", "preflight", "resources"];
 /// What a host that has been a member knows.
 struct Applied {
     settings: Settings,
+    spec: Spec,
     history: History,
+}
+
+/// The settings that a host has stored, whatever its release.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StoredSettings {
+    /// The text of `applied.toml`; empty if the host has none.
+    pub(crate) applied: String,
+    /// Whether the host was set up with the defaults of release 0.5.0 or an earlier one.
+    pub(crate) has_former_defaults: bool,
+}
+
+impl StoredSettings {
+    pub(crate) fn read(remote: &Remote) -> Result<StoredSettings, CommandError> {
+        let applied = remote.run(&Script::ReadFile(paths::APPLIED_CONFIG))?;
+        let has_former_defaults = if applied.is_empty() {
+            let state: State = remote.read_record(paths::STATE_FILE)?.unwrap_or_default();
+            !state.files.is_empty() && !state.has_closed_defaults
+        } else {
+            !applied.starts_with(config::APPLIED_HEADER)
+        };
+        Ok(StoredSettings {
+            applied,
+            has_former_defaults,
+        })
+    }
 }
 
 /// Replaces the file's description of each member with its applied settings. The other hosts get those of the last
@@ -39,12 +67,23 @@ pub(crate) fn keep(context: &mut Context<'_>) -> Result<(), CommandError> {
     };
 
     let undeployed = undeployed_keys(&context.file, &history, &in_file.settings, &member.settings);
+
+    // The members differ if a run has not finished securing them. All of them can dial the least secure one.
+    let least_secure = all.iter().flatten().min_by_key(|applied| {
+        let Spec { tls, listen, .. } = &applied.spec;
+        (tls.is_on(), listen.peer.iter().all(HttpUrl::is_https))
+    });
+    let least_secure = least_secure.unwrap_or(member);
+
     let mut differences = Vec::new();
     for (remote, applied) in context.remotes.iter_mut().zip(&all) {
         let entry = &mut Arc::get_mut(remote).expect("no host has been observed").entry;
         let settings = match applied {
             Some(applied) => applied.settings.clone(),
-            None => without_edits(&entry.settings, &undeployed, &in_file.settings, &member.settings),
+            None => {
+                let deployed = without_edits(&entry.settings, &undeployed, &in_file.settings, &member.settings);
+                with_security_of(least_secure, &entry.spec, &deployed)
+            }
         };
 
         let differing = differing_keys(&entry.settings, &settings, &undeployed);
@@ -53,6 +92,12 @@ pub(crate) fn keep(context: &mut Context<'_>) -> Result<(), CommandError> {
             differences.push((entry.name.to_string(), differing));
         }
     }
+
+    // The endpoints of the clients and the need for users follow from these.
+    for entry in &mut context.file.hosts {
+        replace_settings(entry, with_security_of(least_secure, &entry.spec, &entry.settings));
+    }
+    context.file.tls = context.file.hosts[0].spec.tls.clone();
 
     let deploy = shell_command!["provision", "deploy", context.file_argument()];
     let lines = differences
@@ -76,23 +121,47 @@ fn read(remote: &Remote) -> Result<Option<Applied>, CommandError> {
         return Ok(None);
     }
 
-    let mut text = remote.run(&Script::ReadFile(paths::APPLIED_CONFIG))?;
+    let stored = StoredSettings::read(remote)?;
+    let mut text = stored.applied;
     if text.is_empty() {
         text = earlier_releases::applied_settings(remote)?;
+    }
+    if stored.has_former_defaults {
+        text = config::applied_settings(&text);
     }
     let settings = Settings::from_table(text.parse().unwrap_or_default());
 
     // A host that is set up under another name, as from a single image, becomes this member only through the file.
-    if !settings
-        .spec()
-        .is_ok_and(|spec| spec.fixed_name() == Some(remote.name()))
-    {
-        return Ok(None);
-    }
+    let spec = match settings.spec() {
+        Ok(spec) if spec.fixed_name() == Some(remote.name()) => spec,
+        _ => return Ok(None),
+    };
     Ok(Some(Applied {
         settings,
+        spec,
         history: remote.read_record(history::PATH)?.unwrap_or_default(),
     }))
+}
+
+/// `settings`, which the file wants as `wanted`, with no more TLS and authentication than `member` has.
+fn with_security_of(member: &Applied, wanted: &Spec, settings: &Settings) -> Settings {
+    let has_plain = |urls: &[HttpUrl]| !urls.iter().all(HttpUrl::is_https);
+    let listen = &member.spec.listen;
+    let mut settings = if !member.spec.tls.is_on() {
+        listeners::without_tls(settings)
+    } else if has_plain(&listen.peer) && !has_plain(&wanted.listen.peer) {
+        listeners::transitional(settings, has_plain(&listen.client))
+    } else {
+        settings.clone()
+    };
+
+    for key in [ACCEPT_UNAUTHENTICATED, REQUIRE_USERS] {
+        match member.settings.get(key) {
+            Some(value) => settings.set(key, value.clone()),
+            None => settings.remove(key),
+        }
+    }
+    settings
 }
 
 /// Returns whether `settings` are valid.
@@ -103,7 +172,8 @@ fn replace_settings(entry: &mut HostEntry, settings: Settings) -> bool {
 
     // The name in the file says which cluster the operator means, and is compared with that on the host.
     spec.token = entry.spec.token.clone();
-    (entry.settings, entry.spec) = (settings, spec);
+    entry.settings = settings;
+    entry.replaced_spec = Some(std::mem::replace(&mut entry.spec, spec));
     true
 }
 
@@ -171,5 +241,24 @@ mod tests {
             without_edits(&edited.hosts[1].settings, &undeployed, in_file, applied),
             expected
         );
+    }
+
+    #[test]
+    fn new_host_of_a_recovery_can_dial_members_that_are_not_secured_yet() {
+        let secured = file("tls.require_users = true").hosts.remove(1);
+        let open = file("listen.accept_unauthenticated = true").hosts.remove(0).settings;
+        let transitional = listeners::transitional(&file("").hosts[0].settings, true);
+        for settings in [open, transitional] {
+            let member = Applied {
+                spec: settings.spec().expect("valid"),
+                settings,
+                history: History::default(),
+            };
+            let new = with_security_of(&member, &secured.spec, &secured.settings);
+            let new = new.spec().expect("valid");
+            assert_eq!((&new.tls, &new.cluster), (&member.spec.tls, &member.spec.cluster));
+            assert_eq!(new.listen.client, member.spec.listen.client);
+            assert!(!new.requires_users());
+        }
     }
 }

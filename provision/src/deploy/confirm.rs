@@ -11,6 +11,7 @@ use super::history::{History, is_about};
 use super::observe::{Host, SettingChange};
 use super::plan::Plan;
 use super::plan::applications::PHASE as CLIENTS;
+use super::plan::securing::Round;
 use crate::command::guard::{self, Consent, Loss};
 use crate::command::{CommandError, Hint};
 use crate::config::size_warning;
@@ -134,6 +135,11 @@ pub(crate) fn show_plan(
             context.show(StepStatus::Pending, host.name(), phase, &text);
             count += 1;
         }
+    }
+    for host in &plan.second_round {
+        let text = format!("{}, restart the member", Round::Second);
+        context.show(StepStatus::Pending, host.name(), "config", &text);
+        count += 1;
     }
     for (host, text) in client_steps {
         context.show(StepStatus::Pending, host, CLIENTS, text);

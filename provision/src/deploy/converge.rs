@@ -3,7 +3,7 @@
 use super::context::Context;
 use super::earlier_releases::{self, Release};
 use super::history::History;
-use super::observe::{Host, RecoveryRecord, find_backups, observe};
+use super::observe::{Host, RecoveryRecord, enter_round, find_backups, observe};
 use super::plan::applications::{self, AccessPlan, PHASE as CLIENTS};
 use super::plan::{self, Action, CaIdentity, Intent, Plan};
 use super::remote::{RecoveryStep, Request};
@@ -17,8 +17,8 @@ use crate::output::StepStatus;
 pub(crate) const RESTART_CLIENTS: &str = "The cluster continues at a new revision, so restart the clients that watch.";
 
 /// How often the hosts are inspected and changed in one run. The longest run starts or adopts members, changes
-/// them, upgrades those that it started, and finds nothing more to do.
-const ROUNDS_MAX: usize = 5;
+/// them, upgrades those that it started, secures them in two rounds, and finds nothing more to do.
+const ROUNDS_MAX: usize = 7;
 
 /// What the operator has asked for, and how far the run is.
 #[derive(Default)]
@@ -49,6 +49,7 @@ impl Run {
         let saved = context.secrets.ca()?;
         Ok(Intent {
             file: context.file_argument(),
+            clients: context.file.clients.clone(),
             has_begun: context.changes() > 0,
             skipped: context.options.skip.clone(),
             absent: context.absent.clone(),
@@ -62,7 +63,8 @@ impl Run {
     }
 
     pub(crate) fn observe(&mut self, context: &Context<'_>) -> Result<Vec<Host>, CommandError> {
-        let hosts = observe(context)?;
+        let mut hosts = observe(context)?;
+        enter_round(context, &mut hosts)?;
         if !std::mem::replace(&mut self.has_shown_history, true) {
             confirm::show_history(context, &hosts)?;
         }
@@ -103,7 +105,7 @@ pub(crate) fn converge(context: &Context<'_>, run: &mut Run) -> Result<Exit, Com
 pub(crate) fn converge_members(context: &Context<'_>, run: &mut Run) -> Result<Vec<Host>, CommandError> {
     // The steps of a round refer to its hosts, and the next round compares its own with them.
     let mut rounds: [Vec<Host>; ROUNDS_MAX] = Default::default();
-    let mut previous_steps = Vec::new();
+    let mut previous = (Vec::new(), Vec::new());
     for hosts in &mut rounds {
         // 1. Observe.
         *hosts = run.observe(context)?;
@@ -120,7 +122,9 @@ pub(crate) fn converge_members(context: &Context<'_>, run: &mut Run) -> Result<V
         if plan.steps.is_empty() {
             return Ok(hosts.clone());
         }
-        if plan.steps == previous_steps {
+        // Both rounds of securing a cluster may have the same steps, with other settings.
+        let attempt = (plan.steps.clone(), Vec::from_iter(hosts.iter().map(|host| host.round)));
+        if attempt == previous {
             break;
         }
         execute_round(context, run, hosts, &plan)?;
@@ -130,7 +134,7 @@ pub(crate) fn converge_members(context: &Context<'_>, run: &mut Run) -> Result<V
         for step in plan.steps.iter().filter(|step| step.action == Action::Replace) {
             run.intent.replace.retain(|name| name != step.hosts[0].name());
         }
-        previous_steps = plan.steps;
+        previous = attempt;
     }
     let text = "the hosts still differ from the file after all steps were done";
     Err(CommandError::of_hosts(Exit::PartlyDone, text).hint(Hint::text(

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::ClusterFile;
 use super::file::Destination;
+use super::file::listeners::ACCEPT_UNAUTHENTICATED;
+use super::plan::PLAIN_PORT;
 use crate::applications::ManagedUser;
 use crate::command::guard::{Consent, Loss};
 use crate::config::{ClientEntry, MemberName};
@@ -219,6 +221,10 @@ pub(crate) fn is_about(consent: &Consent, key: &str) -> bool {
     let table = match consent {
         Consent::Remove(host) => format!("hosts.{host}"),
         Consent::Revoke(client) | Consent::Readmit(client) => format!("clients.{client}"),
+        // These settings have kept the plain port too.
+        Consent::Disable(setting) if setting == PLAIN_PORT && ["tls.mode", ACCEPT_UNAUTHENTICATED].contains(&key) => {
+            return true;
+        }
         Consent::Disable(setting) => setting.clone(),
         Consent::NewCa(_) | Consent::Recreate(_) | Consent::Undo(_) | Consent::Discard(_) => return false,
     };

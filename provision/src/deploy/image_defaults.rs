@@ -60,13 +60,18 @@ fn read(remote: &Remote) -> Result<Settings, CommandError> {
 }
 
 pub(super) fn complete(entry: &HostEntry, defaults: &Settings, has_clients: bool) -> Result<HostEntry, CommandError> {
-    let settings = defaults.clone().merged(&entry.settings);
+    let mut settings = defaults.clone().merged(&entry.settings);
+    // The applications of a single image would be invalid on a member. The cluster has its own, in its file.
+    if settings.get("clients").is_some() {
+        settings.set("clients", Vec::<String>::new());
+    }
+
     let contradiction = |why: &str| {
         let text = format!("the file does not fit the settings of its image, in {IMAGE_LAYERS}: {why}");
         invalid(entry.name.as_str(), &text)
     };
     let spec = settings.spec().map_err(|issues| contradiction(&issues[0].message))?;
-    if has_clients && !spec.names_users_by_certificate() {
+    if has_clients && !spec.can_have_clients() {
         return Err(contradiction(clients::NEEDS_TLS));
     }
 

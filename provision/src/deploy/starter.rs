@@ -29,7 +29,6 @@ pub(crate) struct Starter {
     shared: Settings,
     packages: Vec<PathBuf>,
     hosts: Vec<StarterHost>,
-    opens_when_grown: bool,
     keeps_ca_copy: bool,
     is_imported: bool,
 }
@@ -102,7 +101,6 @@ impl Starter {
         Starter {
             shared,
             packages,
-            opens_when_grown: false,
             keeps_ca_copy: true,
             is_imported: false,
             hosts: hosts.iter().enumerate().map(host).collect(),
@@ -123,10 +121,7 @@ impl Starter {
                 continue;
             };
             host.name.clone_from(name);
-            // A host's defaults differ from those of a cluster's file.
-            host.own.set("tls.mode", "off");
-            host.own = host.own.clone().merged(&present.effective());
-            self.opens_when_grown |= present.is_single();
+            host.own = present.effective();
             let is_derived = |key: &Key| DERIVED_KEYS.contains(&key.join(".").as_str());
             host.own.0.retain(|key, _| !is_derived(key));
             let peer = present
@@ -163,7 +158,12 @@ impl Starter {
         self.keeps_ca_copy = keep_ca_copy.is_none_or(|value| value != "false");
 
         // A single host with its own applications is no longer managed by that deployment.
-        if self.shared.get("clients").is_some() {
+        if self
+            .shared
+            .get("clients")
+            .and_then(Value::as_array)
+            .is_some_and(|clients| !clients.is_empty())
+        {
             return;
         }
         let mut clients = Vec::new();
@@ -211,10 +211,6 @@ impl Starter {
         );
         if !self.keeps_ca_copy {
             text += "keep_ca_copy = false\n";
-        }
-        if self.opens_when_grown {
-            text +=
-                "# With more than one host, the listeners on loopback move to all addresses.\nopen_when_grown = true\n";
         }
         for host in &self.hosts {
             text += "\n[[hosts]]\n";
@@ -273,6 +269,7 @@ mod tests {
     use super::*;
     use crate::config::LoadClass;
     use crate::deploy::ClusterFile;
+    use crate::deploy::applied_settings::StoredSettings;
     use crate::deploy::history::History;
     use crate::deploy::observe::{ConfigFile, HostState};
 
@@ -361,7 +358,10 @@ mod tests {
                 etcd_config: Some(format!("{head}[listen]{rest}")),
                 ..HostState::default()
             };
-            Some((name, PresentConfig::of(&state).expect("TOML")))
+            Some((
+                name,
+                PresentConfig::of(&state, &StoredSettings::default()).expect("TOML"),
+            ))
         };
         let members = [member(1), member(2), member(3)];
         let mut starter = starter(&["one", "two", "three"]);
@@ -388,7 +388,10 @@ mod tests {
                 }],
                 ..HostState::default()
             };
-            Some((host.name.to_string(), PresentConfig::of(&state).expect("TOML")))
+            Some((
+                host.name.to_string(),
+                PresentConfig::of(&state, &StoredSettings::default()).expect("TOML"),
+            ))
         }));
         let history = History::default().with(&deployed, "me", 1);
 

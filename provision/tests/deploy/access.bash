@@ -18,7 +18,7 @@ write = ["/web/"]
 budget = "1MiB"
 CONFIG
     install -m 0755 "$ETCD_DIR/etcdctl" "$WORK/operator/usr/bin/etcdctl"
-    operate 0 "enable authentication" "provision deploy cluster.toml"
+    operate 0 "add the user web" "provision deploy cluster.toml"
     install_web
 }
 

@@ -26,7 +26,6 @@ obstacles_to_the_package_are_named() {
 
     rm "$CLIENT_PKI/client.crt"
     operate 0 "Issued new client certificates" "provision deploy cluster.toml"
-    enable_authentication "https://db-1.$DOMAIN:2379"
     start_writer
 }
 

@@ -26,7 +26,7 @@ readme_bootstraps_and_manages_a_host() {
     discard db-4
 }
 
-# The block uses addresses and no authentication.
+# The block uses addresses.
 readme_creates_cluster() {
     local commands line
     commands=$(readme_block 'provision init-config')

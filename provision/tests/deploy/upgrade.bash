@@ -52,7 +52,10 @@ previous_release_is_upgraded_under_load() {
 
     switch_operator_to "$WORK"/current/*.deb
     edit "s/^packages = .*/packages = [\"$(basename "$WORK"/current/*.deb)\"]/"
-    operate 0 "is healthy" "provision deploy cluster.toml"
+    operate 8 "tls.require_users = false" "provision deploy cluster.toml"
+    said "[[clients]]"
+    edit 's/^\[tls\]/&\nrequire_users = true/'
+    operate 0 "enable authentication" "provision deploy cluster.toml"
     expect_version "$version"
     wait_for_writes
     operate 0 "$version" "provision status --cluster cluster.toml"
@@ -84,6 +87,9 @@ expect_plans_are_understood() {
 
 # A colleague or a CI job may still have the previous release.
 previous_provision_changes_upgraded_hosts() {
+    # That release does not know the key, which has done its work.
+    edit '/^require_users = /d'
+    operate 0 "is healthy" "provision deploy cluster.toml --allow undo:2"
     dpkg-deb --extract "$PREVIOUS_PACKAGE" "$WORK/operator"
     expect_plans_are_understood 1536MiB "$PREVIOUS_PACKAGE"
     dpkg-deb --extract "$WORK"/current/*.deb "$WORK/operator"
@@ -115,7 +121,12 @@ upgraded_member_does_not_start_without_data() {
     operate 0 "is healthy" "provision deploy cluster.toml"
 }
 
+# The hosts have a key in their settings that the previous release does not know.
 previous_release_needs_downgrade_flag() {
+    if ! grep -q '^require_users' "$HOME_DIR/cluster.toml"; then
+        edit 's/^\[tls\]/&\nrequire_users = false/'
+        operate 0 "is healthy" "provision deploy cluster.toml"
+    fi
     cp "$PREVIOUS_PACKAGE" "$HOME_DIR/previous.deb"
     edit 's/^packages = .*/packages = ["previous.deb"]/'
     operate 8 " --downgrade" "provision deploy cluster.toml"

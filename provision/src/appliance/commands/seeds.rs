@@ -11,6 +11,7 @@ use crate::appliance::seed::{SeedFiles, SeedSet, write_seeds};
 use crate::clock;
 use crate::command::{CommandError, shell_command};
 use crate::deploy::ClusterFile;
+use crate::deploy::plan::check_new_cluster;
 use crate::exit_code::Exit;
 use crate::host::parent_dir;
 use crate::output::{Output, StepLine, StepStatus};
@@ -43,6 +44,7 @@ pub(crate) struct WrittenSeeds {
 pub(crate) fn run(arguments: &SeedsArguments, output: &Output) -> Result<Exit, CommandError> {
     let SeedsArguments { file, out, replace } = arguments;
     let cluster = ClusterFile::read(file)?;
+    check_new_cluster(&cluster)?;
     let SeedSet {
         is_new,
         expires_at,
@@ -54,8 +56,7 @@ pub(crate) fn run(arguments: &SeedsArguments, output: &Output) -> Result<Exit, C
     let needs_deploy = !cluster.clients.is_empty();
     if needs_deploy {
         let text = format!(
-            "seeds create no users and no files for [[clients]], and leave authentication off. Once the cluster has formed, \
-             run: {}",
+            "seeds create no users and no files for [[clients]]. Once the cluster has formed, run: {}",
             shell_command!["provision", "deploy", file.display()]
         );
         output.log(StepStatus::Warning, "clients", &text, json!({}));

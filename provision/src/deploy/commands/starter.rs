@@ -8,6 +8,7 @@ use clap::Args;
 use crate::command::CommandError;
 use crate::config::{ConfigError, Profile};
 use crate::deploy::ClusterFile;
+use crate::deploy::applied_settings::StoredSettings;
 use crate::deploy::context::{Context, LOCK_TIMEOUT, Options, PackageUse};
 use crate::deploy::history::{self, History};
 use crate::deploy::kubernetes_size::KubernetesSize;
@@ -90,7 +91,8 @@ fn import(starter: &mut Starter, file: ClusterFile, output: &Output) -> Result<(
             let etcd = other.map_err(|why| host.error(Exit::BadConfiguration, &why))?;
             (state.name, state.etcd_config) = (etcd.name, Some(etcd.config));
         }
-        let present = PresentConfig::of(&state).map_err(|why| host.error(Exit::BadConfiguration, &why.to_string()))?;
+        let present = PresentConfig::of(&state, &StoredSettings::read(host)?)
+            .map_err(|why| host.error(Exit::BadConfiguration, &why.to_string()))?;
         let history: History = host.read_record(history::PATH)?.unwrap_or_default();
         let is_member = state.has_data || state.etcd_config.is_some();
         let member = state.name.filter(|_| is_member).map(|name| (name, present));

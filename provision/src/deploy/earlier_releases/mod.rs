@@ -4,6 +4,8 @@
 //!
 //! | release | what it lacks | what happens instead |
 //! |---|---|---|
+//! | 0.5.0 | TLS and plain connections on one port | A cluster of several members is upgraded before it is secured. |
+//! | 0.5.0 | `tls.require_users` | It gets its settings without the key, and only `[[clients]]` enables authentication. |
 //! | 0.4.0 | the effects in the result of a plan, and the topics of warnings | [`plan`] reads the printed steps. |
 //! | 0.4.0 | `recovery-step --no-wait` | It watches the archive by its own clock. |
 //! | 0.3.0 | the steps for signs of life and for two histories | It refuses if a member has a leader or an unknown state, does not watch the archive, and saves no keys ([`recovery`]). |
@@ -18,11 +20,13 @@ pub(super) mod plan;
 pub(crate) mod recovery;
 pub(super) mod status;
 
+use super::file::listeners::REQUIRE_USERS;
+use super::file::settings::Settings;
 use super::observe::Host;
 use super::remote::{Package, RecoveryStep, Remote, Script};
 use crate::command::CommandError;
 use crate::exit_code::Exit;
-use crate::{paths, version};
+use crate::{config, paths, version};
 
 /// The release of the `provision` that answers on a host, by its [`PROTOCOL`](super::remote::PROTOCOL).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +35,7 @@ pub(crate) enum Release {
     V0_2_0,
     V0_3_0,
     V0_4_0,
+    V0_5_0,
     Current,
 }
 
@@ -41,8 +46,14 @@ impl Release {
             2 | 3 => Release::V0_2_0,
             4 => Release::V0_3_0,
             5 => Release::V0_4_0,
+            6 => Release::V0_5_0,
             _ => Release::Current,
         }
+    }
+
+    /// Whether it knows `tls.require_users`, and can serve TLS and plain connections on one port.
+    pub(super) fn has_closed_defaults(self) -> bool {
+        self > Release::V0_5_0
     }
 
     pub(super) fn has_typed_plan(self) -> bool {
@@ -68,9 +79,21 @@ impl Release {
         match self {
             Release::V0_1_0 | Release::V0_2_0 => false,
             Release::V0_3_0 => matches!(step, ReadMember | ReadAll | Check | Stop | Rebuild),
-            Release::V0_4_0 | Release::Current => true,
+            Release::V0_4_0 | Release::V0_5_0 | Release::Current => true,
         }
     }
+}
+
+/// `settings` without the key that release 0.5.0 rejects.
+pub(super) fn readable_settings(settings: &Settings) -> Settings {
+    let mut settings = settings.clone();
+    settings.remove(REQUIRE_USERS);
+    settings
+}
+
+/// Whether [`readable_settings`] would change the settings in `text`.
+pub(super) fn has_unreadable_key(text: &str) -> bool {
+    config::values_of(text).contains_key(REQUIRE_USERS)
 }
 
 /// Release 0.1.0 has no `upgrade --downgrade`. The package's own `provision` runs that request.

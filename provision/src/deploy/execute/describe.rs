@@ -13,7 +13,9 @@ pub(crate) fn describe(context: &Context<'_>, action: &Action<'_>, host: &Host) 
         (true, false) => ", restart the member",
         (true, true) => ", hand leadership over, restart the member",
     };
-    let apply = if host.has_manual_config {
+    let apply = if let Some(round) = host.round {
+        format!("{round}{restart}")
+    } else if host.has_manual_config {
         format!("replace provision.toml, keeping a copy{restart}")
     } else {
         format!("apply the configuration{restart}")

@@ -4,6 +4,7 @@
 use crate::command::{CommandError, shell_command};
 use crate::config::{LeafRole, MemberName, Spec};
 use crate::deploy::HostEntry;
+use crate::deploy::applied_settings::StoredSettings;
 use crate::deploy::context::Context;
 use crate::deploy::history::History;
 use crate::deploy::observe::{Host, PresentConfig, inspect};
@@ -62,7 +63,9 @@ fn try_retire(context: &Context<'_>, hosts: &[Host], name: &str, has_ca: bool) -
         && hosts
             .iter()
             .all(|host| host.remote.machine().boot != remote.machine().boot);
-    let spec = PresentConfig::of(&state).ok().and_then(|present| present.spec());
+    let spec = PresentConfig::of(&state, &StoredSettings::read(&remote)?)
+        .ok()
+        .and_then(|present| present.spec());
     let Some(spec) = spec.filter(|_| is_former_member) else {
         return Err(failed(format!("{} is no longer that host", remote.entry.ssh)));
     };

@@ -79,6 +79,12 @@ pub(crate) struct HostEntry {
     pub(crate) secret_files: Vec<SecretFile>,
     /// Whether the settings are those that the host has applied, which the run must not change.
     pub(crate) keeps_settings: bool,
+    /// Whether the file has listeners on loopback, which have moved to all addresses because it has several hosts.
+    pub(crate) has_moved_listeners: bool,
+    /// Whether the file chooses the TLS mode, directly or with `tls.plain`. `settings` always have one.
+    pub(crate) sets_tls_mode: bool,
+    /// The file's settings, if a recovery has replaced `spec` with those that the members have.
+    pub(crate) replaced_spec: Option<Spec>,
 }
 
 /// A file of the operator's machine that a host needs for its bucket.
@@ -114,9 +120,9 @@ struct RawDeploy {
     ssh_config: Option<PathBuf>,
     /// Whether the operator's machine keeps a copy of the CA's key. By default it does.
     keep_ca_copy: Option<bool>,
-    /// Whether listeners on loopback move to all addresses if the file has several hosts.
-    #[serde(default)]
-    open_when_grown: bool,
+    /// Has no effect. The import of release 0.5.0 wrote it.
+    #[serde(default, rename = "open_when_grown")]
+    _open_when_grown: bool,
     /// A file with the bucket's credentials, which is copied to each host.
     backup_credentials: Option<PathBuf>,
     /// A file with the key that decrypts backups, which is copied to each host.
@@ -207,6 +213,13 @@ impl HostEntry {
 
     pub(crate) fn peer_url(&self) -> Option<String> {
         first_url(&self.spec.listen.advertise_peer).map(|url| url.to_string())
+    }
+
+    /// Whether one of the `listed` URLs has the host's peer address. The scheme changes while a cluster is being secured.
+    pub(crate) fn has_peer_address(&self, listed: &[String]) -> bool {
+        let own = first_url(&self.spec.listen.advertise_peer).map(|url| url.authority());
+        let mut urls = listed.iter().flat_map(|url| url.parse::<HttpUrl>());
+        urls.any(|url| Some(url.authority()) == own)
     }
 
     /// Where other hosts get their certificates if this one has the CA, as `HOST:PORT`.
@@ -313,23 +326,22 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
 
     let complete = |(host, own): (&RawHost, &Settings)| {
         let address = &host.address.get_ref().0;
-        let mut settings = listeners::with_defaults(address, &shared.clone().merged(own));
+        let mut settings = listeners::with_defaults(address, &shared.clone().merged(own), !raw.clients.is_empty());
         if raw.hosts.len() == 1 {
             listeners::keep_local_peer(address, &mut settings);
-        } else if raw.deploy.open_when_grown {
-            listeners::open(address, &mut settings);
         }
-        settings
+        let has_moved_listeners = raw.hosts.len() > 1 && listeners::move_to_network(address, &mut settings);
+        (settings, has_moved_listeners)
     };
-    let all: Vec<Settings> = raw.hosts.iter().zip(&own).map(complete).collect();
+    let all: Vec<(Settings, bool)> = raw.hosts.iter().zip(&own).map(complete).collect();
     let members: Vec<Value> = raw
         .hosts
         .iter()
         .zip(&all)
-        .map(|(host, settings)| member(host, settings))
+        .map(|(host, (settings, _))| member(host, settings))
         .collect();
     let mut hosts = Vec::new();
-    for (host, mut settings) in raw.hosts.iter().zip(all) {
+    for ((host, own), (mut settings, has_moved_listeners)) in raw.hosts.iter().zip(&own).zip(all) {
         let name = host.name.get_ref().clone();
         settings.set("node.name", name.as_str());
         settings.set("cluster.mode", "static");
@@ -345,6 +357,11 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
             address: host.address.get_ref().0.clone(),
             secret_files: Vec::new(),
             keeps_settings: false,
+            has_moved_listeners,
+            sets_tls_mode: ["tls.mode", "tls.plain"]
+                .iter()
+                .any(|key| own.get(key).or(shared.get(key)).is_some()),
+            replaced_spec: None,
             from_image: BTreeSet::new(),
             image_error: None,
             ssh: host.destination(),
@@ -362,7 +379,12 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
         ))]);
     }
     if !raw.clients.is_empty() && !hosts.iter().all(|host| host.spec.can_have_clients()) {
-        return Err(vec![issue(clients::NEEDS_TLS.to_owned())]);
+        let advice = if first.tls.is_on() {
+            ""
+        } else {
+            "; set tls.mode = \"cluster-ca\""
+        };
+        return Err(vec![issue(format!("{}{advice}", clients::NEEDS_TLS))]);
     }
     let resolve = |given: &PathBuf| match given.strip_prefix("~").ok().zip(std::env::home_dir()) {
         Some((rest, home)) => home.join(rest),
@@ -575,6 +597,56 @@ mod tests {
         assert_eq!(members(host), ["a=http://[fd00::1]:2380"]);
         assert_eq!(host.spec.listen.client[0].to_string(), "http://[::]:2379");
         assert_eq!(host.ssh, "fd00::1");
+    }
+
+    #[test]
+    fn one_edit_secures_a_file_with_http_urls() {
+        let imported = "listen.client = ['http://0.0.0.0:1']\nlisten.peer = ['http://0.0.0.0:2']";
+        let (open, web) = (
+            "listen.accept_unauthenticated = true",
+            "clients = [{ name = 'w', read = ['w'] }]",
+        );
+        let (plain, tls) = ("http://10.0.0.1:1", "https://10.0.0.1:1");
+        for (edit, clients, peer, requires_users) in [
+            (open.to_owned(), &[plain][..], "a=http://10.0.0.1:2", false),
+            (
+                "tls.mode = 'cluster-ca'".to_owned(),
+                &[tls],
+                "a=https://10.0.0.1:2",
+                true,
+            ),
+            (format!("{open}\n{web}"), &[tls], "a=https://10.0.0.1:2", true),
+            (
+                format!("{open}\n{web}\ntls.plain = ['client']"),
+                &[tls, plain],
+                "a=https://10.0.0.1:2",
+                false,
+            ),
+        ] {
+            let file = parse(&format!("{imported}\n{edit}\n{HOSTS}")).expect(&edit);
+            let spec = &file.hosts[0].spec;
+            let fixed = |url: &&str| AdvertisedUrl::Fixed(url.parse().expect("a URL"));
+            assert_eq!(
+                spec.listen.advertise_client,
+                Vec::from_iter(clients.iter().map(fixed)),
+                "{edit}"
+            );
+            assert_eq!(members(&file.hosts[0])[0], peer, "{edit}");
+            assert_eq!(spec.requires_users_with(&file.clients), requires_users, "{edit}");
+        }
+    }
+
+    #[test]
+    fn file_that_the_import_of_0_5_0_wrote_keeps_its_listeners() {
+        let text = "tls.mode = 'off'\ndeploy.open_when_grown = true\n[listen]\nclient = ['http://127.0.0.1:2379']\n\
+                    peer = ['http://127.0.0.1:2380']\nmetrics = ['http://127.0.0.1:2381']\n";
+        let file = parse(&format!("{text}{HOSTS}")).expect("valid");
+        let listen = &file.hosts[0].spec.listen;
+        assert!(
+            [&listen.client[0], &listen.peer[0], &listen.metrics[0]]
+                .iter()
+                .all(|url| url.is_wildcard())
+        );
     }
 
     #[test]

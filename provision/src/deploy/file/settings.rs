@@ -49,6 +49,10 @@ impl Settings {
         self.0.insert(parse_key(key), value.into());
     }
 
+    pub(crate) fn remove(&mut self, key: &str) {
+        self.0.remove(&parse_key(key));
+    }
+
     pub(crate) fn to_table(&self) -> Table {
         let mut root = Table::new();
         for (key, value) in &self.0 {

@@ -16,10 +16,14 @@ use std::sync::Arc;
 
 use self::secret_files::SecretFiles;
 use super::HostEntry;
+use super::applied_settings::StoredSettings;
 use super::context::Context;
 use super::earlier_releases::{self, Release};
+use super::file::listeners;
 use super::history::{self, History};
+use super::plan::securing::{self, Round};
 use super::remote::{Progress, Remote, Request, Script};
+use crate::client::parallel_map;
 use crate::command::{CommandError, Hint, rerun};
 use crate::config::ByteSize;
 use crate::config::Spec;
@@ -39,6 +43,8 @@ pub(crate) struct Host {
     pub(crate) changes: Vec<SettingChange>,
     /// Whether `deploy` did not write the present `provision.toml`.
     pub(crate) has_manual_config: bool,
+    /// Whether the host goes back to a release that cannot read its present settings.
+    pub(crate) has_unreadable_settings: bool,
     /// Whether the file names a package for this host, and whether another one is installed.
     pub(crate) has_package: bool,
     pub(crate) needs_install: bool,
@@ -49,6 +55,10 @@ pub(crate) struct Host {
     pub(crate) needs_apply: bool,
     pub(crate) needs_restart: bool,
     pub(crate) needs_reload: bool,
+    /// Whether a change of its settings was interrupted, so that its server may not have the present ones.
+    pub(crate) is_apply_unfinished: bool,
+    /// The round of securing the cluster whose settings the host gets next.
+    pub(crate) round: Option<Round>,
     pub(crate) plan_warnings: Vec<PlanWarning>,
     /// The files that were edited by hand, and the conflicts that no flag resolves.
     pub(crate) drifted: Vec<String>,
@@ -77,6 +87,12 @@ impl Host {
     /// The configuration that the file and its image give the host.
     pub(crate) fn spec(&self) -> &Spec {
         &self.remote.entry.spec
+    }
+
+    /// Whether its member is one of several.
+    pub(crate) fn has_peers(&self) -> bool {
+        let listed = self.present.as_ref().map_or(0, |spec| spec.cluster.listed().len());
+        self.state.members.len() > 1 || listed > 1
     }
 
     pub(crate) fn has_usable_data(&self) -> bool {
@@ -190,7 +206,9 @@ fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, Co
         remote.refresh()?;
     }
     remote.stage_package(progress)?;
-    remote.stage_config(&entry.config_text())?;
+
+    // The host's release is known only from its report.
+    remote.stage_config(&earlier_releases::readable_settings(&entry.settings).to_config())?;
     let state = inspect(remote, progress)?;
     let machine = remote.machine();
     let unchanged = Host {
@@ -198,6 +216,7 @@ fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, Co
         present: entry.settings.spec().ok(),
         changes: Vec::new(),
         has_manual_config: false,
+        has_unreadable_settings: false,
         has_package: machine.package.is_some(),
         needs_install: machine.needs_install,
         is_package_held: machine.is_package_held,
@@ -207,25 +226,47 @@ fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, Co
         needs_apply: false,
         needs_reload: false,
         needs_restart: false,
+        is_apply_unfinished: false,
+        round: None,
         plan_warnings: Vec::new(),
         drifted: Vec::new(),
         conflicts: Vec::new(),
         state,
     };
+    if Release::of(&unchanged).has_closed_defaults() {
+        remote.stage_config(&entry.config_text())?;
+    }
     if entry.keeps_settings {
         return Ok(unchanged);
     }
 
-    let present = PresentConfig::of(&unchanged.state).map_err(|why| {
+    let stored = StoredSettings::read(remote)?;
+    let present = PresentConfig::of(&unchanged.state, &stored).map_err(|why| {
         remote
             .error(Exit::BadConfiguration, &why.to_string())
             .hint(Hint::text("correct or remove it"))
     })?;
 
-    let outcome = remote
+    let mut host = Host {
+        present: present.spec(),
+        changes: present.changes(&entry.settings),
+        has_manual_config: present.is_manual,
+        has_unreadable_settings: !Release::of(&unchanged).has_closed_defaults()
+            && earlier_releases::has_unreadable_key(&stored.applied),
+        ..unchanged
+    };
+    request_plan(&mut host, progress)?;
+    host.needs_apply |= present.has_drop_ins;
+    Ok(host)
+}
+
+/// Asks the host what its staged configuration would change.
+fn request_plan(host: &mut Host, progress: Progress<'_>) -> Result<(), CommandError> {
+    let outcome = host
+        .remote
         .send_with_progress(Request::Plan, progress)?
         .success_or(Exit::ChangesPending)?;
-    let (plan, plan_warnings): (HostPlan, _) = if Release::of(&unchanged).has_typed_plan() {
+    let (plan, plan_warnings): (HostPlan, _) = if Release::of(host).has_typed_plan() {
         (outcome.result()?, outcome.events_with("topic")?)
     } else {
         earlier_releases::plan::read(&outcome)?
@@ -233,16 +274,34 @@ fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, Co
 
     let conflicts = plan.effects.conflicts.into_iter();
     let (drifted, conflicts): (Vec<_>, Vec<_>) = conflicts.partition(|conflict| conflict.can_be_overwritten);
-    Ok(Host {
-        present: present.spec(),
-        changes: present.changes(&entry.settings),
-        has_manual_config: present.is_manual,
-        needs_apply: !plan.in_sync || present.has_drop_ins,
-        needs_reload: plan.effects.reloads_server,
-        needs_restart: plan.effects.restarts_server,
-        plan_warnings,
-        drifted: drifted.into_iter().map(|conflict| conflict.path).collect(),
-        conflicts: conflicts.into_iter().map(|conflict| conflict.detail).collect(),
-        ..unchanged
-    })
+    host.needs_apply = !plan.in_sync;
+    host.needs_reload = plan.effects.reloads_server;
+    host.needs_restart = plan.effects.restarts_server;
+    host.is_apply_unfinished = plan.resumes;
+    host.plan_warnings = plan_warnings;
+    host.drifted = drifted.into_iter().map(|conflict| conflict.path).collect();
+    host.conflicts = conflicts.into_iter().map(|conflict| conflict.detail).collect();
+    Ok(())
+}
+
+/// Gives the hosts of a cluster that is being secured the settings of their round, in place of those in the file.
+pub(crate) fn enter_round(context: &Context<'_>, hosts: &mut [Host]) -> Result<(), CommandError> {
+    securing::assign_rounds(hosts);
+    let has_plain_clients = securing::has_plain_clients(hosts);
+    let table = context.output.progress_table("inspect");
+
+    // The planner refuses the hosts of an earlier release.
+    let in_first_round = hosts
+        .iter_mut()
+        .filter(|host| host.round == Some(Round::First) && Release::of(host).has_closed_defaults());
+    let results = parallel_map(Vec::from_iter(in_first_round), |host| {
+        let remote = host.remote.clone();
+        let row = table.row(remote.name());
+        let settings = listeners::transitional(&host.entry().settings, has_plain_clients);
+        remote.stage_config(&settings.to_config())?;
+        request_plan(host, &|text| row.show(text))?;
+        host.needs_apply |= host.is_apply_unfinished;
+        Ok::<_, CommandError>(())
+    });
+    CommandError::collect(results).map(drop)
 }

@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::host_state::{ConfigFile, HostState};
 use crate::command::CommandError;
-use crate::config::{AdvertisedUrl, Cluster, Spec, TlsMode, is_baked_layer};
+use crate::config::{self, AdvertisedUrl, Cluster, Spec, TlsMode, is_baked_layer};
+use crate::deploy::applied_settings::StoredSettings;
 use crate::deploy::file::DERIVED_KEYS;
-use crate::deploy::file::listeners::{self, KEYS_OF_CLUSTER_FILE};
+use crate::deploy::file::listeners::{self, ACCEPT_UNAUTHENTICATED, KEYS_OF_CLUSTER_FILE, REQUIRE_USERS};
 use crate::deploy::file::settings::{Key, Settings, is_from_deploy, show};
 use crate::paths;
 
@@ -20,8 +21,12 @@ pub(crate) struct PresentConfig {
     image: Settings,
     /// The settings that `deploy` replaces, and those that the author of the image has chosen.
     pub(crate) own: Settings,
+    /// The settings of the member's data, which the files may no longer have.
+    applied: Option<Spec>,
     /// The source of each of these settings that `deploy` did not write.
     manual: BTreeMap<Key, String>,
+    /// Whether `tls.require_users` is in `own` only as the default of an earlier release.
+    has_implied_users_setting: bool,
     /// Whether there are files in `provision.d`.
     pub(crate) has_drop_ins: bool,
     /// Whether there is a `provision.toml` that `deploy` did not write.
@@ -44,7 +49,7 @@ pub(crate) struct SettingChange {
 impl PresentConfig {
     /// # Errors
     /// When a file is not TOML.
-    pub(crate) fn of(state: &HostState) -> Result<PresentConfig, CommandError> {
+    pub(crate) fn of(state: &HostState, stored: &StoredSettings) -> Result<PresentConfig, CommandError> {
         let etcd = state.etcd_config.clone().map(|text| ConfigFile {
             path: "the running etcd".to_owned(),
             text,
@@ -72,6 +77,16 @@ impl PresentConfig {
             }
             present.own = present.own.merged(&settings);
         }
+
+        // Like those releases, etcd has neither TLS nor users by default.
+        if stored.has_former_defaults || etcd.is_some() {
+            let former = config::defaults_up_to_0_5_0(&present.complete(&present.own).to_table());
+            present.has_implied_users_setting = etcd.is_none() && present.own.get(REQUIRE_USERS).is_none();
+            present.own = Settings::from_table(former).merged(&present.own);
+        }
+        if state.has_data && etcd.is_none() && !stored.applied.is_empty() {
+            present.applied = config::parse(&config::applied_settings(&stored.applied), None).ok();
+        }
         Ok(present)
     }
 
@@ -88,8 +103,12 @@ impl PresentConfig {
         self.manual.extend(replaced.map(|key| (key.clone(), file.path.clone())));
     }
 
-    /// The present configuration, if there is a valid one.
+    /// The configuration that is in force, if there is a valid one.
     pub(crate) fn spec(&self) -> Option<Spec> {
+        self.applied.clone().or_else(|| self.spec_of_files())
+    }
+
+    fn spec_of_files(&self) -> Option<Spec> {
         let all = self.image.clone().merged(&self.own);
         all.spec().ok().filter(|_| self.exists)
     }
@@ -97,12 +116,22 @@ impl PresentConfig {
     /// The host's own settings, and the values in force for which a cluster's file has other defaults.
     pub(crate) fn effective(&self) -> Settings {
         let mut settings = self.own.clone();
+        // Doing without users is for the operator to choose, so an import must not write a former default.
+        if self.has_implied_users_setting {
+            settings.remove(REQUIRE_USERS);
+        }
+
         let Some(spec) = self
-            .spec()
+            .spec_of_files()
             .filter(|spec| self.is_manual || spec.cluster == Cluster::Single)
         else {
             return settings;
         };
+
+        // A single image has an application by default.
+        if let Some(clients) = self.complete(&settings).get("clients") {
+            settings.set("clients", clients.clone());
+        }
 
         let mode = match spec.tls.mode {
             TlsMode::Off => "off",
@@ -134,7 +163,7 @@ impl PresentConfig {
         settings
     }
 
-    pub(crate) fn is_single(&self) -> bool {
+    fn is_single(&self) -> bool {
         self.spec().is_some_and(|spec| spec.cluster == Cluster::Single)
     }
 
@@ -155,6 +184,14 @@ impl PresentConfig {
         let grows = self.is_single() && wanted_spec.as_ref().is_some_and(|spec| spec.cluster.listed().len() > 1);
         let is_opened = |name: &str| grows && listeners::only_loopback(&present, name).is_some();
 
+        // Neither does securing a store, which needs a consent of its own.
+        let gains_tls = self.spec().is_some_and(|spec| !spec.tls.is_on())
+            && wanted_spec.as_ref().is_some_and(|spec| spec.tls.is_on());
+        let is_secured = |name: &str| {
+            let is_switch = ["tls.mode", ACCEPT_UNAUTHENTICATED].contains(&name);
+            gains_tls && (is_switch || listeners::has_same_addresses(&present, &wanted, name))
+        };
+
         let keys: BTreeSet<&Key> = present.0.keys().chain(wanted.0.keys()).collect();
         // Whether the present values below `prefix` would change the wanted configuration.
         let has_effect = |prefix: &[String]| {
@@ -166,8 +203,11 @@ impl PresentConfig {
         };
         let change = |key: &Key| {
             let (name, old, new) = (key.join("."), present.0.get(key), wanted.0.get(key));
-            // The applications are compared with the users in the store.
-            if old == new || name == "clients" || DERIVED_KEYS.contains(&name.as_str()) {
+            // The applications and the need for them are compared with the users in the store.
+            if old == new
+                || ["clients", REQUIRE_USERS].contains(&name.as_str())
+                || DERIVED_KEYS.contains(&name.as_str())
+            {
                 return None;
             }
             // In a table such as `retention`, the defaults of some keys depend on the others.
@@ -175,7 +215,11 @@ impl PresentConfig {
             (has_effect(key) && (table.len() < 2 || has_effect(table))).then(|| SettingChange {
                 old: show(key, old),
                 new: show(key, new),
-                set_in: self.manual.get(key).filter(|_| !is_opened(&name)).cloned(),
+                set_in: self
+                    .manual
+                    .get(key)
+                    .filter(|_| !is_opened(&name) && !is_secured(&name))
+                    .cloned(),
                 key: name,
             })
         };
@@ -210,7 +254,7 @@ mod tests {
             has_data: true,
             ..HostState::default()
         };
-        let present = PresentConfig::of(&state).expect("TOML");
+        let present = PresentConfig::of(&state, &StoredSettings::default()).expect("TOML");
         let line = |it: SettingChange| {
             let source = it.set_in.as_deref().unwrap_or("deploy");
             format!("{} {} -> {} ({source})", it.key, it.old, it.new)
@@ -231,6 +275,44 @@ mod tests {
             changes(&[(paths::CONFIG_FILE, &edited)], "storage.quota = \"3GiB\""),
             ["storage.quota \"4GiB\" -> \"3GiB\" (/etc/holdfast/provision.toml)"]
         );
+    }
+
+    #[test]
+    fn host_has_the_settings_that_its_release_has_applied() {
+        let has_tls = |file: &str, applied: &str, has_former_defaults| {
+            let state = HostState {
+                config_files: vec![ConfigFile {
+                    path: paths::CONFIG_FILE.to_owned(),
+                    text: file.to_owned(),
+                }],
+                has_data: true,
+                ..HostState::default()
+            };
+            let stored = StoredSettings {
+                applied: applied.to_owned(),
+                has_former_defaults,
+            };
+            let present = PresentConfig::of(&state, &stored).expect("TOML");
+            present.spec().expect("valid").tls.is_on()
+        };
+        assert!(has_tls("schema = 1", config::APPLIED_HEADER, false));
+        assert!(!has_tls("schema = 1", "", true));
+        assert!(!has_tls("tls.mode = 'cluster-ca'", "schema = 1", true));
+    }
+
+    #[test]
+    fn securing_a_host_overwrites_no_edit_but_another_port_does() {
+        let open = [(
+            paths::CONFIG_FILE,
+            "tls.mode = 'off'\nlisten.client = ['http://0.0.0.0:2379']",
+        )];
+        let is_edit = |settings: &str, key: &str| {
+            let changes = changes(&open, settings);
+            let change = changes.iter().find(|change| change.starts_with(key)).expect(key);
+            !change.ends_with("(deploy)")
+        };
+        assert!(!is_edit("", "tls.mode") && !is_edit("", "listen.client"));
+        assert!(is_edit("listen.client = ['https://0.0.0.0:1']", "listen.client"));
     }
 
     #[test]

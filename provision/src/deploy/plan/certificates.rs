@@ -141,12 +141,13 @@ pub(super) fn provide<'a>(
     intent: &Intent,
     lost_ca: LostCa,
 ) {
+    // A recovery keeps the settings of the members, which differ if a run has not finished securing them.
+    let wanted = &select(wanted.iter().copied(), |host| {
+        host.spec().tls.mode == TlsMode::ClusterCa
+    })[..];
     let Some(first) = wanted.first() else {
         return;
     };
-    if first.spec().tls.mode != TlsMode::ClusterCa {
-        return;
-    }
 
     // If no member trusts a CA, the members do not restrict the choice.
     let in_use = cas_in_use(hosts, intent);

@@ -5,10 +5,11 @@
 
 use super::applications::AccessPlan;
 use super::rotation::Next;
+use super::securing::{self, Round};
 use super::{Action, Intent, Plan, Step, running_cluster};
 use crate::client::access::AccessChange;
 use crate::command::guard::{Consent, Loss};
-use crate::config::Stage;
+use crate::config::{HttpUrl, Spec, Stage};
 use crate::deploy::observe::{Backups, Host};
 use crate::pki::RotationPhase;
 
@@ -17,6 +18,33 @@ pub(super) fn assert_deployment(plan: &Plan<'_>, hosts: &[Host], intent: &Intent
     assert_one_member_changes_at_a_time(&plan.steps, hosts);
     assert_lost_members_leave_first(&plan.steps);
     assert_no_cluster_is_created_over_data(plan, hosts, intent);
+    assert_members_can_dial_each_other(plan, hosts);
+}
+
+/// A member gives up its plain peer URL only when all others have certificates.
+fn assert_members_can_dial_each_other(plan: &Plan<'_>, hosts: &[Host]) {
+    let lacks_certificates =
+        |host: &Host| host.has_peers() && securing::applied(host, hosts).is_some_and(|spec| !spec.tls.is_on());
+    if !hosts.iter().any(lacks_certificates) {
+        return;
+    }
+
+    for step in &plan.steps {
+        let applies_settings = matches!(
+            step.action,
+            Action::Apply { .. } | Action::Bootstrap | Action::Join | Action::Replace
+        );
+        let requires_tls = |spec: &Spec| spec.listen.peer.iter().all(HttpUrl::is_https);
+        let begins_to_require_tls = |host: &&Host| {
+            host.round != Some(Round::First)
+                && requires_tls(host.spec())
+                && !host.present.as_ref().is_some_and(requires_tls)
+        };
+        assert!(
+            !applies_settings || !step.hosts.iter().any(begins_to_require_tls),
+            "{step:?} cuts a member off from those without certificates"
+        );
+    }
 }
 
 /// The steps before a restore or a recovery. They may run before the data is verified, so they leave it alone.

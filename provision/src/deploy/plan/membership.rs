@@ -2,7 +2,7 @@
 
 use super::certificates::LostCa;
 use super::standing::{self, Standing};
-use super::{Action, Intent, Plan, certificates, has_moved, identity, leader_last, running_cluster, select};
+use super::{Action, Intent, Plan, certificates, has_moved, identity, leader_last, running_cluster, securing, select};
 use crate::command::guard::Consent;
 use crate::command::{Hint, rerun, shell_command};
 use crate::config::{Stage, quorum};
@@ -60,15 +60,10 @@ pub(super) fn prepare_restore<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], intent
     Planner { plan, hosts, intent }.prepare(&stopped, &running, LostCa::Replace);
 
     // A restore reads the host's settings. The host of the CA may already get them with the steps above.
-    let is_applied = |host: &Host| {
-        plan.steps
-            .iter()
-            .any(|step| matches!(step.action, Action::Apply { .. }) && step.hosts.contains(&host))
-    };
     // Applying enables the server. An interrupted restore has disabled it, so that old members form no second cluster.
     let is_member = |host: &Host| host.state.has_data && host.state.record.is_some();
     let unconfigured = select(stopped, |host| {
-        host.needs_apply && !is_applied(host) && !is_member(host)
+        host.needs_apply && !plan.applies_to(host) && !is_member(host)
     });
     plan.together(Action::Apply { now: true }, &unconfigured);
 }
@@ -76,10 +71,7 @@ pub(super) fn prepare_restore<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], intent
 /// The members that no host of the file accounts for.
 pub(super) fn surplus<'m>(hosts: &[Host], members: &'m [ClusterMember], intent: &Intent) -> Vec<&'m ClusterMember> {
     let is_listed = |member: &ClusterMember, host: &Host| {
-        let has_peer = host
-            .entry()
-            .peer_url()
-            .is_some_and(|peer| member.peer_urls.contains(&peer));
+        let has_peer = host.entry().has_peer_address(&member.peer_urls);
         // A member has no name before its first start.
         member.name == host.name() || (member.name.is_empty() && has_peer)
     };
@@ -289,6 +281,16 @@ impl<'a> Planner<'a, '_> {
             self.plan.notes.push(note);
         }
 
+        // The first member with a certificate must not have an earlier release, which cannot read its settings.
+        let outdated = select(serving.iter().copied(), |host| needs_upgrade(host));
+        let is_whole = ClusterMember::why_none_can_restart(members).is_none();
+        if securing::is_under_way(hosts) && !outdated.is_empty() && is_whole {
+            self.refuse_restart_of_two();
+            self.plan.one_by_one(&Action::Upgrade, &outdated);
+            self.plan.is_partial = true;
+            return;
+        }
+
         // No check may hold up the settings of a full cluster, because they may raise its quota.
         let is_full = ClusterMember::any_out_of_space(members);
         if !is_full {
@@ -330,17 +332,20 @@ impl<'a> Planner<'a, '_> {
         }
 
         if members.len() > 1 {
-            let restarts = serving.iter().any(|host| host.needs_restart || needs_upgrade(host));
-            let final_size = hosts.len() + intent.skipped.len();
-            if restarts && final_size == 2 {
-                self.plan
-                    .refuse_cluster("two members lose their quorum while one restarts");
-                self.plan.advise(Hint::text("add a third host, or remove one"));
+            if serving.iter().any(|host| host.needs_restart || needs_upgrade(host)) {
+                self.refuse_restart_of_two();
             }
 
             // A restart without the lock is safe only while no other member is down.
-            let is_whole = ClusterMember::why_none_can_restart(members).is_none();
             self.roll(&serving, is_full && is_whole);
+        }
+    }
+
+    fn refuse_restart_of_two(&mut self) {
+        if self.hosts.len() + self.intent.skipped.len() == 2 {
+            self.plan
+                .refuse_cluster("two members lose their quorum while one restarts");
+            self.plan.advise(Hint::text("add a third host, or remove one"));
         }
     }
 
@@ -378,15 +383,21 @@ impl<'a> Planner<'a, '_> {
     fn roll(&mut self, members: &[&'a Host], is_full: bool) {
         for &host in members {
             if needs_upgrade(host) && !is_full {
+                // The package's own `provision` tries its server, with the settings that the host has.
+                if host.has_unreadable_settings {
+                    self.plan.together(Action::Apply { now: false }, &[host]);
+                }
                 self.plan.together(Action::Upgrade, &[host]);
             }
 
             let is_recorded = host.state.stage() == Some(Stage::Member);
             let gets_package = host.needs_install && !is_full;
+            // The host of a new CA gets its settings before the others get their certificates.
+            let needs_apply = host.needs_apply && !self.plan.applies_to(host);
             if !is_recorded && !is_full {
                 // Unlike `apply`, this records the membership, which keeps the server from starting without its data.
                 self.plan.together(Action::Bootstrap, &[host]);
-            } else if host.needs_apply || gets_package {
+            } else if needs_apply || gets_package {
                 // A package replaces the alert rules with those for the default settings.
                 self.plan.together(Action::Apply { now: is_full }, &[host]);
             }

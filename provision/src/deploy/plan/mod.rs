@@ -6,6 +6,7 @@
 
 pub(crate) mod applications;
 mod certificates;
+mod exposure;
 mod identity;
 mod invariants;
 mod membership;
@@ -14,19 +15,23 @@ mod model_tests;
 mod mounts;
 mod protection;
 pub(crate) mod rotation;
+pub(crate) mod securing;
+#[cfg(test)]
+mod securing_tests;
 mod settings;
 mod standing;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use certificates::signing_host;
+pub(crate) use exposure::{PLAIN_PORT, check_new_cluster};
 pub(crate) use identity::refuse_foreign;
 
 use self::certificates::LostCa;
 use super::observe::{Backups, ClusterMember, Host, RecoveryRecord};
 use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, Hint, ShellCommand, shell_command};
-use crate::config::ClusterId;
+use crate::config::{ClientEntry, ClusterId};
 use crate::exit_code::Exit;
 
 /// What the operator has allowed, and what earlier runs have recorded.
@@ -34,6 +39,8 @@ use crate::exit_code::Exit;
 pub(crate) struct Intent {
     /// The path of the cluster's file, for the commands that refusals suggest.
     pub(crate) file: String,
+    /// The applications in the file.
+    pub(crate) clients: Vec<ClientEntry>,
     pub(crate) consents: Vec<Consent>,
     pub(crate) replace: Vec<String>,
     pub(crate) adopt: bool,
@@ -111,6 +118,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) steps: Vec<Step<'a>>,
     /// Whether further steps can be determined only after these.
     pub(crate) is_partial: bool,
+    /// The hosts that restart once more after these steps, in the second round of securing the cluster.
+    pub(crate) second_round: Vec<&'a Host>,
     /// The host that has, or gets, the CA.
     pub(crate) signer: Option<&'a Host>,
     pub(crate) notes: Vec<String>,
@@ -131,6 +140,7 @@ pub(crate) fn deployment<'a>(hosts: &'a [Host], intent: &Intent) -> Result<Plan<
     let mut plan = checked(hosts, intent);
     mounts::guard(&mut plan, hosts, intent);
     membership::converge(&mut plan, hosts, intent);
+    securing::complete(&mut plan, hosts, intent);
 
     let plan = plan.finish()?;
     invariants::assert_deployment(&plan, hosts, intent);
@@ -178,7 +188,9 @@ pub(crate) fn before_comparison<'a>(hosts: &'a [Host], intent: &Intent) -> Resul
 fn checked<'a>(hosts: &'a [Host], intent: &Intent) -> Plan<'a> {
     let mut plan = Plan::default();
     identity::check(&mut plan, hosts, intent);
+    exposure::guard(&mut plan, hosts, intent);
     settings::check(&mut plan, hosts, intent);
+    securing::check(&mut plan, hosts, intent);
     protection::guard(&mut plan, hosts, intent);
     plan
 }
@@ -275,6 +287,11 @@ impl<'a> Plan<'a> {
         for host in hosts {
             self.together(action.clone(), &[host]);
         }
+    }
+
+    fn applies_to(&self, host: &Host) -> bool {
+        let applies = |step: &Step<'_>| matches!(step.action, Action::Apply { .. }) && step.hosts.contains(&host);
+        self.steps.iter().any(applies)
     }
 
     fn refuse(&mut self, host: &Host, problem: &str) {

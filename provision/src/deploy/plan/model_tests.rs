@@ -728,7 +728,7 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 /// `PROPTEST_RNG_SEED` selects other events, and `PROPTEST_CASES` more of them.
-fn seeded() -> ProptestConfig {
+pub(super) fn seeded() -> ProptestConfig {
     let mut config = ProptestConfig::default();
     if config.rng_seed == RngSeed::Random {
         config.rng_seed = RngSeed::Fixed(1);

@@ -44,10 +44,13 @@ pub(super) fn guard(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
     }
 }
 
-/// The users that `[[clients]]` creates have no password, and that includes root.
+/// The users that `provision` creates have no password, and that includes root.
 fn locks_users_out(host: &Host) -> bool {
-    let has_such_users =
-        matches!(&host.state.access, Some(Ok(access)) if access.is_enabled && !access.managed.is_empty());
+    let has_created_root = applied(host).is_some_and(Spec::requires_users);
+    let has_such_users = matches!(
+        &host.state.access,
+        Some(Ok(access)) if access.is_enabled && (has_created_root || !access.managed.is_empty())
+    );
     has_such_users
         && applied(host).is_some_and(Spec::names_users_by_certificate)
         && !host.spec().names_users_by_certificate()

@@ -9,7 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::certificates::{self, LostCa};
-use super::{Action, Intent, Plan, Step, identity, invariants, leader_last, membership, running_cluster, select};
+use super::{
+    Action, Intent, Plan, Step, identity, invariants, leader_last, membership, running_cluster, securing, select,
+};
 use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, Hint};
 use crate::config::{LeafRole, TlsMode};
@@ -135,6 +137,11 @@ fn remove_lost_members<'a>(
     plan.refusals.extend(identity::describe_split(hosts, intent));
     if hosts[0].spec().tls.mode != TlsMode::ClusterCa {
         plan.refuse_cluster("this needs tls.mode = \"cluster-ca\"");
+    }
+    let lacks_tls = |host: &&Host| securing::applied(host, hosts).is_some_and(|spec| !spec.tls.is_on());
+    if let Some(host) = hosts.iter().find(lacks_tls) {
+        plan.refuse(host, "its member has no TLS yet");
+        plan.advise(Hint::run("first run", intent.deploy_command()));
     }
 
     // A host may have listed the members just before it lost its leader.

@@ -6,7 +6,7 @@ use provision_base::package_manager::PackageManager;
 
 use super::{Intent, Plan};
 use crate::command::{Hint, rerun, shell_command};
-use crate::config::{self, Spec};
+use crate::config::{self, HttpUrl, Spec};
 use crate::deploy::file::settings::{Key, show};
 use crate::deploy::observe::{Host, SettingChange};
 use crate::paths;
@@ -29,10 +29,10 @@ pub(super) fn check(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
 
         // No flag allows this change of TLS, so the advice to overwrite it as drift would mislead.
         if changes_tls_between_members(host, intent) {
-            let text = "the file changes tls.mode or TLS between members, which would cut the first changed member \
-                        off from the others";
+            let text = "the file turns TLS between members off, or changes the source of their certificates, which \
+                        would cut the first changed member off from the others";
             plan.refuse(host, text);
-            plan.advise(Hint::text("keep the host's setting"));
+            plan.advise(Hint::text("set tls.mode and tls.plain as the host has them"));
             plan.advise(Hint::run(
                 "to write a file with the present settings",
                 shell_command!["provision", "init-config", "--import", "--hosts", "HOST..."],
@@ -83,9 +83,11 @@ fn changes_tls_between_members(host: &Host, intent: &Intent) -> bool {
         return false;
     };
 
-    let has_peers = host.state.members.len() > 1 || present.cluster.listed().len() > 1;
-    let tls = |spec: &Spec| (spec.tls.mode, spec.listen.peer[0].is_https());
-    has_peers && intent.keeps_member(host) && tls(present) != tls(host.spec())
+    let wanted = host.spec();
+    let changes_mode = present.tls.is_on() && present.tls.mode != wanted.tls.mode;
+    let has_tls_peers = |spec: &Spec| spec.listen.peer.iter().any(HttpUrl::is_https);
+    let loses_tls = present.listen.peer.iter().all(HttpUrl::is_https) && !has_tls_peers(wanted);
+    host.has_peers() && intent.keeps_member(host) && (changes_mode || loses_tls)
 }
 
 fn check_drift(plan: &mut Plan<'_>, host: &Host) {

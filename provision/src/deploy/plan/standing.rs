@@ -67,8 +67,7 @@ pub(super) fn classify(
     }
 
     // An interrupted join leaves a member that has an address, but no name yet.
-    let peer = host.entry().peer_url();
-    let is_added = |member: &ClusterMember| member.name.is_empty() && member.peer_urls.first() == peer.as_ref();
+    let is_added = |member: &ClusterMember| member.name.is_empty() && host.entry().has_peer_address(&member.peer_urls);
     if !state.has_data && members.iter().any(is_added) {
         return Standing::Joining;
     }
@@ -98,7 +97,7 @@ pub(super) fn classify(
 /// The other members would reject the new certificate before the member could tell them its new address.
 fn refuse_new_address(plan: &mut Plan<'_>, host: &Host, own: &ClusterMember, intent: &Intent) {
     if let Some(peer) = host.entry().peer_url()
-        && !own.peer_urls.contains(&peer)
+        && !host.entry().has_peer_address(&own.peer_urls)
     {
         let text = format!(
             "the cluster knows it as {}, not as {peer}; correct the file",

@@ -11,7 +11,7 @@ use crate::config::{ClusterRecord, MemberId, RecordedMember, Stage};
 use crate::deploy::history::History;
 use crate::deploy::observe::secret_files::SecretFiles;
 use crate::deploy::observe::{HostState, NewestBackup, SeenClient};
-use crate::deploy::remote::{ControlDir, Remote, Session};
+use crate::deploy::remote::{ControlDir, PROTOCOL, Remote, Session};
 use crate::deploy::{ClusterFile, HostEntry};
 use crate::diagnosis::MemberState;
 use crate::pki::{PkiInventory, RecordedCa};
@@ -37,7 +37,10 @@ pub(super) fn remote(entry: &HostEntry) -> Arc<Remote> {
 }
 
 pub(super) fn fresh(remote: Arc<Remote>) -> Host {
-    let mut state = HostState::default();
+    let mut state = HostState {
+        protocol: PROTOCOL,
+        ..HostState::default()
+    };
     state.pki.is_incomplete = true;
     Host {
         remote,
@@ -45,6 +48,7 @@ pub(super) fn fresh(remote: Arc<Remote>) -> Host {
         present: None,
         changes: Vec::new(),
         has_manual_config: false,
+        has_unreadable_settings: false,
         has_package: true,
         needs_install: true,
         is_package_held: false,
@@ -52,6 +56,8 @@ pub(super) fn fresh(remote: Arc<Remote>) -> Host {
         needs_apply: true,
         needs_restart: false,
         needs_reload: false,
+        is_apply_unfinished: false,
+        round: None,
         plan_warnings: Vec::new(),
         drifted: Vec::new(),
         conflicts: Vec::new(),
@@ -62,7 +68,7 @@ pub(super) fn fresh(remote: Arc<Remote>) -> Host {
 
 /// The hosts of `file` in a cluster of `members`, whose first member leads and has the CA. Members in capitals are
 /// down. The hosts in `empty` are fresh.
-fn cluster(file: &ClusterFile, members: &str, empty: &str) -> Vec<Host> {
+pub(super) fn cluster(file: &ClusterFile, members: &str, empty: &str) -> Vec<Host> {
     let member = |letter: char| {
         let name = letter.to_ascii_lowercase().to_string();
         ClusterMember {
@@ -90,6 +96,7 @@ fn cluster(file: &ClusterFile, members: &str, empty: &str) -> Vec<Host> {
             peer: member.peer_urls[0].clone(),
         };
         let mut state = HostState {
+            protocol: PROTOCOL,
             name: Some(name.clone()),
             has_data: true,
             record: Some(ClusterRecord {
@@ -137,7 +144,7 @@ fn cluster(file: &ClusterFile, members: &str, empty: &str) -> Vec<Host> {
 }
 
 /// The steps as `Action(hosts)`, or the refusal.
-fn outcome(hosts: &[Host], intent: &Intent) -> String {
+pub(super) fn outcome(hosts: &[Host], intent: &Intent) -> String {
     let describe = |step: &Step<'_>| {
         let names: String = step.hosts.iter().map(|host| host.name()).collect();
         let action = match &step.action {
@@ -267,8 +274,11 @@ fn turning_a_protection_off_needs_its_flag() {
     check(&encrypted, "", &["backup.remote"]);
     check("", "backup.enabled = false", &["backup.enabled"]);
     check("backup.archive.enabled = true", "", &["backup.archive"]);
-    check("", "tls.mode = 'off'", &["tls.mode"]);
-    check("", "tls.client_auth = false", &["tls.client_auth"]);
+    let open = "listen.accept_unauthenticated = true";
+    check("", open, &["tls.mode"]);
+    let without_certificates = format!("{open}\ntls.mode = 'cluster-ca'\ntls.client_auth = false");
+    check("", &without_certificates, &["tls.client_auth"]);
+    check(open, "tls.mode = 'cluster-ca'", &["tls.plain"]);
 }
 
 #[test]
@@ -586,7 +596,7 @@ fn hosts_that_do_not_fit_their_entry_are_refused() {
         *host = fresh(host.remote.clone());
     });
     refused("tls.mode", &|host| {
-        host.present.as_mut().expect("a spec").tls.mode = crate::config::TlsMode::Off;
+        host.present.as_mut().expect("a spec").tls.mode = crate::config::TlsMode::Files;
     });
     refused("--adopt", &|host| host.state.etcd_config = Some(String::new()));
 }

@@ -18,7 +18,7 @@ use crate::output::{ErrorEvent, StepEvent};
 
 /// The version of the requests and their results, which a host reports with its state. Raise it once for a release that
 /// adds either, and say in [`earlier_releases`] what the previous one lacks.
-pub(crate) const PROTOCOL: u32 = 6;
+pub(crate) const PROTOCOL: u32 = 7;
 
 /// The output of a `provision --json` command.
 #[derive(Clone, Debug)]

@@ -7,11 +7,12 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::client::{
-    AcquireResult, ClusterLock, ClusterView, MemberAddress, acquire_lock, inspect_cluster, no_space_advice,
+    AcquireResult, ClusterLock, ClusterView, MemberAddress, MemberError, MembershipClient, acquire_lock,
+    inspect_cluster, no_space_advice,
 };
 use crate::clock;
 use crate::command::CommandError;
-use crate::config::Spec;
+use crate::config::{AdvertisedUrl, HttpUrl, Spec};
 use crate::exit_code::Exit;
 use crate::maintenance::rolling::{GateStep, RollingError, find_blockers};
 use crate::output::{Output, StepStatus};
@@ -67,6 +68,24 @@ fn try_take_turn(
         AcquireResult::Acquired(lock) => Ok(lock),
         AcquireResult::HeldBy(holder) => Err(vec![holder.to_string()]),
     })
+}
+
+/// Has the other members dial this one with TLS, before a restart after which it accepts nothing else. Does nothing unless
+/// the member, which runs with the settings `running`, serves both schemes at its peer address.
+pub(crate) fn announce_peer_tls(running: &Spec, wanted: &Spec, endpoint: &MemberAddress) -> Result<(), MemberError> {
+    let [AdvertisedUrl::Fixed(url)] = &wanted.listen.advertise_peer[..] else {
+        return Ok(());
+    };
+    let plain = url.clone().with_tls(false);
+    let serves_tls = |listener: &HttpUrl| listener.is_https() && listener.port() == url.port();
+    let advertises_plain = running.listen.advertise_peer == [AdvertisedUrl::Fixed(plain)];
+    if !url.is_https() || !advertises_plain || !running.listen.peer.iter().any(serves_tls) {
+        return Ok(());
+    }
+
+    let mut client = MembershipClient::connect(endpoint)?;
+    let own = client.list()?.member_id;
+    client.update(own, vec![url.to_string()])
 }
 
 /// Explains that in a cluster that is out of space only the leader's host may work, and only to reclaim space.

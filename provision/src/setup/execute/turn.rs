@@ -46,6 +46,10 @@ impl Turn {
         let Turn { endpoint, lock } = self;
         let _maintenance = lock_maintenance_or_fail(paths::MAINTENANCE_DIR.as_ref())?;
         let spec = prepared.configuration.spec.clone();
+        if let Some(applied) = &prepared.applied {
+            turn::announce_peer_tls(&applied.spec, &spec, endpoint)?;
+        }
+
         let mut work = ApplyWork {
             prepared,
             plan,

@@ -1,0 +1,127 @@
+//! Guards whom the file lets in. A cluster is open only by choice, and its clients are locked out only with consent.
+
+use super::securing::applied;
+use super::{Intent, Plan, select};
+use crate::command::guard::Consent;
+use crate::command::{CommandError, Hint};
+use crate::config::exposure::{self, ExistingStore, Wanted};
+use crate::config::{ClientEntry, HttpUrl, Spec};
+use crate::deploy::earlier_releases::Release;
+use crate::deploy::observe::Host;
+use crate::deploy::{ClusterFile, HostEntry};
+
+/// The setting in the consent to closing the port for clients without TLS.
+pub(crate) const PLAIN_PORT: &str = "tls.plain";
+
+pub(super) fn guard(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
+    // A run that has begun has passed this check, and may since have stopped the members that list the users.
+    if !intent.has_begun {
+        refuse_unchosen(plan, hosts, intent);
+    }
+    if hosts.iter().all(|host| !host.entry().keeps_settings) {
+        refuse_users_on_earlier_release(plan, hosts, intent);
+        guard_plain_clients(plan, hosts);
+    }
+}
+
+/// A recovery passes with either choice in the file, although it applies neither.
+fn refuse_unchosen(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
+    let was_public = hosts.iter().filter_map(|host| applied(host, hosts)).any(is_public);
+    let check = |host: &Host| {
+        if !was_public {
+            refuse_publication(host.entry())?;
+        }
+
+        // The operator has chosen TLS for a member that serves it beside a plain port. Closing that needs a consent.
+        let is_being_secured = |applied: &&Spec| applied.tls.is_on() && applied.keeps_plain_port();
+        let existing = applied(host, hosts).filter(|applied| !is_being_secured(applied));
+        let existing = existing.map(|applied| ExistingStore {
+            applied,
+            has_users: has_users(hosts),
+        });
+        exposure::check(&wanted(host.entry(), &intent.clients), existing.as_ref())
+    };
+
+    if let Err(refusal) = hosts.iter().try_for_each(check) {
+        plan.refuse_cluster(&refusal.cause().to_string());
+        plan.hints.extend_from_slice(refusal.hints());
+    }
+}
+
+fn refuse_users_on_earlier_release(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
+    if !intent.clients.is_empty() || has_users(hosts) {
+        return;
+    }
+
+    // Without a quorum the users are unknown, and this must not keep the members from starting.
+    let is_known =
+        hosts.iter().any(|host| host.state.access.is_some()) || hosts.iter().all(|host| !host.state.has_data);
+    let cannot_enable = |host: &&Host| host.spec().requires_users() && !Release::of(host).has_closed_defaults();
+    if is_known && let Some(host) = hosts.iter().find(cannot_enable) {
+        plan.refuse(host, "its release enables authentication only for [[clients]]");
+        plan.advise(Hint::text(
+            "name a package of 0.6.0 or later in deploy.packages, or your applications in [[clients]]",
+        ));
+        plan.advise(Hint::text("to do without users, set tls.require_users = false"));
+    }
+}
+
+fn guard_plain_clients(plan: &mut Plan<'_>, hosts: &[Host]) {
+    let has_plain_port = |spec: &Spec| !spec.listen.client.iter().all(HttpUrl::is_https);
+    let closing = select(hosts, |host| {
+        applied(host, hosts).is_some_and(has_plain_port) && !has_plain_port(host.spec())
+    });
+    if closing.is_empty() {
+        return;
+    }
+
+    let names = Vec::from_iter(closing.iter().map(|host| host.name())).join(", ");
+    let text = format!(
+        "the file locks out the clients that connect to {names} without TLS. To keep their port until they have \
+         certificates, set tls.plain = [\"client\"] and listen.accept_unauthenticated = true"
+    );
+    plan.lose(Consent::Disable(PLAIN_PORT.to_owned()), text);
+}
+
+/// The same refusals for a cluster that `deploy` does not create itself.
+pub(crate) fn check_new_cluster(file: &ClusterFile) -> Result<(), CommandError> {
+    for entry in &file.hosts {
+        exposure::check(&wanted(entry, &file.clients), None)?;
+        refuse_publication(entry)?;
+    }
+    Ok(())
+}
+
+fn wanted<'a>(entry: &'a HostEntry, clients: &'a [ClientEntry]) -> Wanted<'a> {
+    Wanted {
+        spec: entry.replaced_spec.as_ref().unwrap_or(&entry.spec),
+        clients,
+        sets_tls_mode: entry.sets_tls_mode,
+    }
+}
+
+/// Beside listeners on loopback, `listen.accept_unauthenticated` admits local accounts, not the network.
+fn refuse_publication(entry: &HostEntry) -> Result<(), CommandError> {
+    if !entry.has_moved_listeners || !is_public(entry.replaced_spec.as_ref().unwrap_or(&entry.spec)) {
+        return Ok(());
+    }
+
+    let cause =
+        "with several hosts, the listeners on loopback move to the network, where anybody could write to the store";
+    let to_open = "to open it to the network, write 0.0.0.0 in listen.client and listen.peer, and set \
+                   listen.accept_unauthenticated = true";
+    Err(CommandError::refused(cause)
+        .hint(Hint::text(format!("to close the store, {}", exposure::TO_CLOSE)))
+        .hint(Hint::text(to_open)))
+}
+
+fn is_public(spec: &Spec) -> bool {
+    let plain_peers = spec.listen.peer.iter().filter(|url| !url.is_https()).cloned();
+    let mut open = spec.open_client_listeners().into_iter().chain(plain_peers);
+    open.any(|url| !url.is_loopback())
+}
+
+fn has_users(hosts: &[Host]) -> bool {
+    let is_enabled = |host: &Host| matches!(&host.state.access, Some(Ok(access)) if access.is_enabled);
+    hosts.iter().any(is_enabled)
+}

@@ -1,0 +1,177 @@
+# shellcheck shell=bash
+# The scenarios of deploy/chains in which a cluster without TLS is secured while a client writes.
+
+PLAIN_ENDPOINTS=http://db-1.$DOMAIN:2379,http://db-2.$DOMAIN:2379,http://db-3.$DOMAIN:2379
+WEB_FILES=/root/cluster.secrets/clients/web
+
+# point_writer_at LINE: the writer runs this line of shell before each write.
+point_writer_at() {
+    mkdir -p "$WORK/operator/srv/writer"
+    echo "$1" >"$WORK/operator/srv/writer/new"
+    mv "$WORK/operator/srv/writer/"{new,client.env}
+}
+
+# report_failed_writes WHEN: the number since the last report.
+report_failed_writes() {
+    local acknowledged last failed
+    wait_for_writes
+    read -r acknowledged last < <(awk -F / 'END { print NR, $NF }' "$HOME_DIR/acknowledged")
+    failed=$((last + 1 - acknowledged))
+    echo "figure: $((failed - ${FAILED_WRITES:-0})) of $((last + 1 - ${ALL_WRITES:-0})) writes failed $1"
+    FAILED_WRITES=$failed ALL_WRITES=$((last + 1))
+}
+
+# stranger CODE WORDS: a client without files reads a key from each member.
+stranger() {
+    local node
+    for node in "${NODES[@]}"; do
+        operate "$1" "$2" "holdfast --endpoints http://$(address "$node"):2379 get canary"
+    done
+}
+
+expect_two_choices() {
+    operate 8 "[[clients]]" "$1"
+    said "listen.accept_unauthenticated = true"
+}
+
+open_cluster_of_the_previous_release_serves_a_writer() {
+    mkdir "$WORK/current"
+    mv "$HOME_DIR"/holdfast_*.deb "$WORK/current"
+    switch_operator_to "$(previous_package)"
+    write_file_with_names
+    edit 's/^# mode = .*/mode = "off"/'
+    operate 0 "http://db-3.$DOMAIN:2379" "provision deploy cluster.toml"
+    expect 0 OK db-1 holdfast put canary alive
+    point_writer_at "export ETCDCTL_ENDPOINTS=$PLAIN_ENDPOINTS"
+    : >"$HOME_DIR/acknowledged"
+    start_writer_with /srv/writer /web/load/
+    wait_for_writes
+
+    switch_operator_to "$WORK"/current/*.deb
+    edit "s/^packages = .*/packages = [\"$(basename "$WORK"/current/*.deb)\"]/"
+}
+
+open_cluster_needs_a_choice() {
+    local before
+    before=$(server_processes)
+    expect_two_choices "provision deploy cluster.toml"
+    expect_two_choices "provision recover --cluster cluster.toml"
+    edit '/^mode = "off"/d'
+    expect_two_choices "provision deploy cluster.toml --plan"
+
+    printf '\n[[clients]]\nname = "web"\nwrite = ["/web/"]\n' >>"$HOME_DIR/cluster.toml"
+    operate 8 "provision deploy cluster.toml --allow disable:tls.plain" "provision deploy cluster.toml"
+    [ "$before" = "$(server_processes)" ] || fail "a refused run restarted a member"
+    edit '1i listen.accept_unauthenticated = true'
+    edit 's/^\[tls\]/&\nplain = ["client"]/'
+}
+
+# The commands and jobs of each host work, whichever round it has reached.
+hosts_work_in_their_round() {
+    local node
+    # A command that the interrupted run has started ends first.
+    for node in "${NODES[@]}"; do
+        wait_for idle "$node" sh -c 'pgrep -f "[p]rovision --json" >/dev/null || echo idle'
+    done
+    for node in "${NODES[@]}"; do
+        expect 0 "3 of 3 voting members are healthy" "$node" provision members
+        wait_for "3 of 3 members answer" "$node" provision status
+        expect 0 "" "$node" systemctl start holdfast-backup holdfast-defrag
+    done
+    stranger 0 alive
+}
+
+cluster_is_secured_despite_interruptions() {
+    interrupt 1 '^changed +config .*round 1'
+    report_failed_writes "during the upgrade, and until the first interruption"
+    hosts_work_in_their_round
+    operate 4 "round 2 of 2" "provision deploy cluster.toml --plan"
+
+    interrupt 1 '^changed +config .*round 2'
+    hosts_work_in_their_round
+    operate 0 "add the user web" "provision deploy cluster.toml"
+    [[ "$OUTPUT" != *"enable authentication"* ]] || fail "the plain clients are locked out: $OUTPUT"
+    report_failed_writes "until the end of the second round"
+
+    stranger 0 alive
+    operate 0 "" "! curl --silent --noproxy '*' http://$(address db-2):2380/members"
+    operate 0 "In sync" "provision deploy cluster.toml --plan"
+    operate 0 "3 of 3 members serving" "provision status --cluster cluster.toml"
+}
+
+plain_port_is_closed_after_the_application_has_moved() {
+    point_writer_at ". $WEB_FILES/client.env"
+    wait_for_writes
+    edit '/^listen.accept_unauthenticated/d; /^plain = /d'
+    operate 8 "--allow disable:tls.plain" "provision deploy cluster.toml"
+    operate 0 "enable authentication" "provision deploy cluster.toml --allow disable:tls.plain"
+    report_failed_writes "while the plain port was closed"
+
+    stranger 1 ""
+    with_files "$WEB_FILES" 1 "permission denied" "holdfast get canary"
+    operate 0 "3 of 3 members serving" "provision status --cluster cluster.toml"
+    operate 0 "In sync" "provision deploy cluster.toml --plan"
+}
+
+# The hosts' records still have the http URLs.
+secured_cluster_is_recovered() {
+    verify_writes
+    on db-1 systemctl stop holdfast
+    wait_for "2 of 3 members" db-1 provision status
+    reinstall db-2 db-3
+    operate 0 "is healthy" "provision recover --cluster cluster.toml --confirm $(name_in_file)"
+    expect 0 alive db-3 holdfast get canary
+    stranger 1 ""
+}
+
+name_in_file() {
+    sed -n 's/^token = //p' "$HOME_DIR/cluster.toml"
+}
+
+# A recovery keeps the settings of the members, also if the operator has chosen to secure them.
+open_cluster_is_recovered_after_the_choice() {
+    write_file_with_names
+    edit '1i listen.accept_unauthenticated = true'
+    operate 0 "http://db-3.$DOMAIN:2379" "provision deploy cluster.toml"
+    expect 0 OK db-1 holdfast put canary alive
+    reinstall db-2 db-3
+
+    edit '1d'
+    expect_two_choices "provision recover --cluster cluster.toml"
+    edit 's/^# mode = /mode = /'
+    operate 0 "" "provision recover --cluster cluster.toml --confirm $(name_in_file)"
+    stranger 0 alive
+    operate 0 alive ". cluster.secrets/client/client.env && holdfast get canary"
+}
+
+private_host_is_secured_before_it_grows() {
+    reinstall "${NODES[@]}"
+    cp "$(previous_package)" "$WORK/db-1/root/holdfast.deb"
+    expect 0 "" db-1 dpkg --install /root/holdfast.deb
+    echo "preflight.skip = $(skipped_checks)" >"$WORK/db-1$HOST_FILE"
+    expect 0 "" db-1 provision bootstrap
+    expect 0 OK db-1 holdfast put canary alive
+
+    rm -rf "$HOME_DIR"/cluster.*
+    import_single_host
+    add_host db-2 "$(address db-2)"
+    add_host db-3 "$(address db-3)"
+    expect_two_choices "provision deploy cluster.toml"
+    edit 's/^mode = "off"/mode = "cluster-ca"/'
+    operate 0 "enable authentication" "provision deploy cluster.toml --allow disable:tls.plain"
+    stranger 1 ""
+    expect 0 alive db-3 holdfast get canary
+}
+
+adopted_cluster_is_secured() {
+    local node
+    edit '/accept_unauthenticated/d; s/^mode = "off"/mode = "cluster-ca"/'
+    operate 0 "round 2 of 2" "provision deploy cluster.toml --allow disable:tls.plain"
+    said "enable authentication"
+    stranger 1 ""
+    for node in "${NODES[@]}"; do
+        expect 0 "written by etcd" "$node" holdfast get of-etcd
+        expect 0 "https://$(address "$node"):2380" db-1 provision members
+    done
+    operate 0 "Nothing changed" "provision deploy cluster.toml"
+}
