@@ -3,7 +3,8 @@
 
 use super::users::enabling;
 use super::{read_access, refuse_lockout};
-use crate::client::{MemberAddress, MemberClient, MemberError};
+use crate::client::access::AccessChange;
+use crate::client::{MemberClient, MemberError};
 use crate::command::CommandError;
 use crate::config::Spec;
 
@@ -30,15 +31,14 @@ pub(crate) fn check(running: &Spec) -> Result<bool, CommandError> {
     Ok(state.is_enabled)
 }
 
-/// Returns whether it was disabled.
-pub(crate) fn enable(spec: &Spec) -> Result<bool, MemberError> {
-    let client = MemberClient::connect(&MemberAddress::local(spec))?;
+/// Returns the changes that it has made.
+pub(crate) fn enable(member: &MemberClient) -> Result<Vec<AccessChange>, MemberError> {
     let attempt = || {
-        let state = client.access()?;
-        enabling(&state)
-            .into_iter()
-            .try_for_each(|change| client.change_access(change))?;
-        Ok(!state.is_enabled)
+        let changes = enabling(&member.access()?);
+        for change in &changes {
+            member.change_access(change.clone())?;
+        }
+        Ok(changes)
     };
     (1..ATTEMPTS).fold(attempt(), |result, _| result.or_else(|_: MemberError| attempt()))
 }

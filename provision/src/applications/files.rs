@@ -1,17 +1,18 @@
 //! The directories that an operator copies to the hosts of the applications.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::clock;
 use crate::command::CommandError;
 use crate::config::{ClientEntry, LeafRole, Tls};
 use crate::host::file_error;
-use crate::pki::{ApplicationDir, ApplicationSettings, PkiError, SIGNER_PORT, TrustedCas};
+use crate::pki::{ApplicationDir, ApplicationSettings, PkiError, RevokedUsers, SIGNER_PORT, TrustedCas};
 
 pub(crate) struct ApplicationFiles<'a> {
     /// Has one directory for each application.
     pub(crate) parent: PathBuf,
     pub(crate) clients: &'a [ClientEntry],
+    pub(crate) revoked: &'a RevokedUsers,
     pub(crate) tls: &'a Tls,
     pub(crate) endpoints: Vec<String>,
     /// The trusted CAs in PEM, and the fingerprint of the one that signs.
@@ -37,6 +38,7 @@ impl ApplicationFiles<'_> {
         };
         let now = clock::unix_seconds();
         dir.is_due(&leaf, now)
+            || leaf.common_name != self.revoked.user_of(&client.name)
             || leaf.clamp_to_validity(now) != now
             || !leaf.has_validity(client.validity(self.tls))
             || leaf
@@ -56,17 +58,17 @@ impl ApplicationFiles<'_> {
             .collect()
     }
 
-    /// `issue` returns a new certificate and its key. The result has a sentence for each.
+    /// `issue` returns a new certificate for a user, and its key. The result has a sentence for each.
     pub(crate) fn update(
         &self,
-        issue: impl Fn(&ClientEntry) -> Result<(String, String), CommandError>,
+        issue: impl Fn(&ClientEntry, &str) -> Result<(String, String), CommandError>,
     ) -> Result<Vec<String>, CommandError> {
         let mut issued = Vec::new();
         for client in self.clients {
             let dir = self.dir(client)?;
             dir.write_settings(&self.bundle)?;
             if self.is_due(client, &dir) {
-                let (certificate, key) = issue(client)?;
+                let (certificate, key) = issue(client, &self.revoked.user_of(&client.name))?;
                 dir.write_pair(&certificate, &key)?;
                 issued.push(format!(
                     "issued a certificate for {} into {}",
@@ -79,5 +81,15 @@ impl ApplicationFiles<'_> {
             std::fs::remove_dir_all(&path).map_err(file_error("remove", path.display()))?;
         }
         Ok(issued)
+    }
+}
+
+/// Adds the revocations that the certificates below `parent` imply. They are the last record when all hosts are lost. A
+/// certificate that cannot be read is issued again.
+pub(crate) fn add_revocations(parent: &Path, revoked: &mut RevokedUsers) {
+    for entry in std::fs::read_dir(parent).into_iter().flatten().flatten() {
+        if let Ok(leaf) = ApplicationDir::open(&entry.path()).and_then(|dir| dir.leaf()) {
+            revoked.add_predecessor(&leaf.common_name);
+        }
     }
 }

@@ -3,23 +3,26 @@
 
 pub(crate) mod authentication;
 pub(crate) mod files;
+pub(crate) mod restored;
 pub(crate) mod single_host;
 mod users;
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::users::{ManagedUser, implied_users};
+pub(crate) use self::users::{AccessRules, ManagedUser, WantedAccess, implied_users};
 use self::users::{access_changes, lost_access};
 use crate::client::access::{AccessChange, AccessState};
 use crate::client::{MemberAddress, MemberClient, MemberError};
 use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::{ClientEntry, LeafRole, Spec};
+use crate::config::{ClientEntry, LeafRole, Spec, TlsMode};
 use crate::output::Output;
+use crate::paths::CLIENTS_DIR;
 use crate::pki::commands::token::start_signing;
-use crate::pki::{Applications, CertDir, common_name};
+use crate::pki::{Applications, CertDir, application_of, common_name};
 
 pub(crate) const LOCKOUT: &str =
     "the file turns off client certificates, without which no user could log in, not even root";
@@ -27,47 +30,45 @@ pub(crate) const LOCKOUT: &str =
 /// The standard input of `provision set-clients`, as JSON.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct WantedClients {
-    pub(crate) users: Vec<ManagedUser>,
+    pub(crate) access: WantedAccess,
     pub(crate) applications: Applications,
-    pub(crate) requires_users: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Revocations {
-    Execute,
-    /// A recovery only adds what older data lacks.
-    Skip,
 }
 
 impl WantedClients {
-    pub(crate) fn new(clients: &[ClientEntry], spec: &Spec, endpoints: Vec<String>) -> WantedClients {
-        let tls = &spec.tls;
-        let validity = |client: &ClientEntry| (client.name.clone(), client.validity(tls).as_duration().as_secs());
+    /// `recorded` is the signer's list, with any other revocations that are known outside the store.
+    pub(crate) fn new(
+        clients: &[ClientEntry],
+        spec: &Spec,
+        endpoints: Vec<String>,
+        state: &AccessState,
+        recorded: &Applications,
+    ) -> WantedClients {
+        // The store may be older than an application, and so not show that it is being removed.
+        let is_removed = |name: &&String| clients.iter().all(|client| client.name != **name);
+        let removed = recorded.validities.keys().filter(is_removed);
+        let mut revoked = recorded.revoked.clone();
+        revoked.0.extend(removed.map(|name| recorded.revoked.user_of(name)));
+
+        let rules = AccessRules {
+            requires_users: spec.requires_users_with(clients),
+            issues_certificates: spec.tls.mode == TlsMode::ClusterCa,
+            revoked,
+        };
+        let access = WantedAccess::new(&Vec::from_iter(clients.iter().map(ClientEntry::user)), state, rules);
+        let validity = |client: &ClientEntry| (client.name.clone(), client.validity(&spec.tls).as_duration().as_secs());
         WantedClients {
-            users: clients.iter().map(ClientEntry::user).collect(),
             applications: Applications {
                 validities: clients.iter().map(validity).collect(),
                 endpoints: if clients.is_empty() { Vec::new() } else { endpoints },
+                revoked: access.revoked.clone(),
             },
-            requires_users: spec.requires_users_with(clients),
+            access,
         }
     }
 
     /// Makes the changes through this host's member.
-    pub(crate) fn execute(&self, spec: &Spec, revocations: Revocations, output: &Output) -> Result<(), CommandError> {
-        let client = MemberClient::connect(&MemberAddress::local(spec))?;
-        for change in access_changes(&client.access()?, &self.users, self.requires_users)? {
-            let revokes = matches!(
-                change,
-                AccessChange::DeleteUser(_)
-                    | AccessChange::DeleteRole(_)
-                    | AccessChange::Forbid { .. }
-                    | AccessChange::RevokeRole { .. }
-            );
-            if !revokes || revocations == Revocations::Execute {
-                client.change_access(change)?;
-            }
-        }
+    pub(crate) fn execute(&self, spec: &Spec, output: &Output) -> Result<(), CommandError> {
+        set_access(&MemberClient::connect(&MemberAddress::local(spec))?, &self.access)?;
 
         let dir = CertDir::for_host(&spec.tls);
         if dir.has_authority() && Applications::read(&dir)? != self.applications {
@@ -78,18 +79,50 @@ impl WantedClients {
     }
 }
 
-/// The changes of users, and the access that they take away. `connecting` has the names that the members have seen.
+/// Returns the changes that it has made.
+fn set_access(client: &MemberClient, wanted: &WantedAccess) -> Result<Vec<AccessChange>, CommandError> {
+    let changes = access_changes(&client.access()?, wanted)?;
+    for change in &changes {
+        client.change_access(change.clone())?;
+    }
+    Ok(changes)
+}
+
+/// The revocations that this host knows: those of its signer, and those that its applications' files imply.
+pub(crate) fn recorded_on_host(spec: &Spec) -> Result<Applications, CommandError> {
+    let dir = CertDir::for_host(&spec.tls);
+    let mut recorded = if dir.has_authority() {
+        Applications::read(&dir)?
+    } else {
+        Applications::default()
+    };
+    files::add_revocations(Path::new(CLIENTS_DIR), &mut recorded.revoked);
+    Ok(recorded)
+}
+
+/// The changes of users, and the access that they take away or give back. `connecting` has the names that the members
+/// have seen.
 pub(crate) fn compare_access(
     state: &AccessState,
-    wanted: &[ManagedUser],
-    requires_users: bool,
+    wanted: &WantedAccess,
     connecting: &[String],
 ) -> Result<(Vec<AccessChange>, Vec<Loss>), CommandError> {
-    let changes = access_changes(state, wanted, requires_users)?;
+    let changes = access_changes(state, wanted)?;
     if changes.contains(&AccessChange::Enable) {
-        refuse_lockout(connecting, state, wanted)?;
+        refuse_lockout(connecting, state, &wanted.users)?;
     }
-    Ok((changes, revocations(connecting, state, wanted)))
+
+    let readmission = |name: &String| Loss {
+        consent: Consent::Readmit(name.clone()),
+        text: format!(
+            "the application {name} was removed, and its old certificates would work again. After a leak, give it \
+             another name"
+        ),
+    };
+    let returning = wanted.users.iter().map(|user| &user.name);
+    let mut losses = revocations(connecting, state, &wanted.users);
+    losses.extend(returning.filter(|name| state.revoked.contains(*name)).map(readmission));
+    Ok((changes, losses))
 }
 
 /// The users, and the names of the certificates that have connected.
@@ -112,7 +145,7 @@ fn revocations(connecting: &[String], state: &AccessState, wanted: &[ManagedUser
             ""
         };
         Loss {
-            consent: Consent::Revoke(name.to_owned()),
+            consent: Consent::Revoke(application_of(name).to_owned()),
             text: format!("the application {name}{seen} would lose {what}. Check that the file is up to date"),
         }
     };
@@ -123,7 +156,11 @@ fn revocations(connecting: &[String], state: &AccessState, wanted: &[ManagedUser
 fn refuse_lockout(connecting: &[String], state: &AccessState, wanted: &[ManagedUser]) -> Result<(), CommandError> {
     let of_hosts = [LeafRole::Client, LeafRole::Metrics].map(|role| common_name(role, &[]));
     let declared = wanted.iter().map(|user| &user.name);
-    let known: BTreeSet<&String> = declared.chain(state.users.keys()).chain(&of_hosts).collect();
+    let known: BTreeSet<&String> = declared
+        .chain(state.users.keys())
+        .chain(&state.revoked)
+        .chain(&of_hosts)
+        .collect();
 
     let unknown: BTreeSet<&str> = connecting
         .iter()

@@ -1,13 +1,16 @@
 //! The applications in the `provision.toml` of a single host, which signs and keeps their files itself.
 
+use std::fs::DirBuilder;
 use std::net::IpAddr;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use provision_base::text::list_words;
 use serde_json::json;
 
 use super::files::ApplicationFiles;
-use super::{Revocations, WantedClients, compare_access, read_access, users};
+use super::{WantedClients, compare_access, read_access, recorded_on_host, users};
+use crate::client::access::AccessState;
 use crate::clock;
 use crate::command::guard::{self, Consent, Loss};
 use crate::command::{CommandError, Hint, shell_command};
@@ -39,10 +42,21 @@ impl Difference {
     }
 }
 
-/// The users of any other host belong to the operator, or to a cluster's file.
+/// Whether the host has ever had applications. The users of any other host belong to the operator, or to a cluster's file.
 pub(crate) fn manages_users(running: &Spec, spec: &Spec) -> bool {
-    let has_files = std::fs::read_dir(CLIENTS_DIR).is_ok_and(|mut entries| entries.next().is_some());
-    spec.cluster == Cluster::Single && (has_files || !running.clients.is_empty() || !spec.clients.is_empty())
+    let has_clients = Path::new(CLIENTS_DIR).exists() || !running.clients.is_empty() || !spec.clients.is_empty();
+    spec.cluster == Cluster::Single && has_clients
+}
+
+fn wanted(spec: &Spec, state: &AccessState) -> Result<WantedClients, CommandError> {
+    let recorded = recorded_on_host(spec)?;
+    Ok(WantedClients::new(
+        &spec.clients,
+        spec,
+        endpoints(spec),
+        state,
+        &recorded,
+    ))
 }
 
 /// `running` has the settings with which the member runs now.
@@ -61,7 +75,6 @@ pub(crate) fn compare(running: &Spec, spec: &Spec) -> Result<Difference, Command
         return Ok(Difference::default());
     }
 
-    let wanted = WantedClients::new(&spec.clients, spec, endpoints(spec));
     let Ok((state, connecting)) = access else {
         return Ok(Difference {
             losses: compare_settings(running, spec).losses,
@@ -69,7 +82,8 @@ pub(crate) fn compare(running: &Spec, spec: &Spec) -> Result<Difference, Command
         });
     };
 
-    let (changes, losses) = compare_access(&state, &wanted.users, wanted.requires_users, &connecting)?;
+    let wanted = wanted(spec, &state)?;
+    let (changes, losses) = compare_access(&state, &wanted.access, &connecting)?;
     let mut changes: Vec<String> = changes.iter().map(ToString::to_string).collect();
     if spec.tls.mode == TlsMode::ClusterCa && !has_current_files(spec, &wanted).unwrap_or(false) {
         changes.push(format!("update the files in {CLIENTS_DIR}"));
@@ -98,22 +112,22 @@ pub(crate) fn compare_settings(running: &Spec, spec: &Spec) -> Difference {
     difference
 }
 
-/// Compares again, because the member may have been down during the plan.
-pub(crate) fn execute(
-    spec: &Spec,
-    revocations: Revocations,
-    consents: &[Consent],
-    output: &Output,
-) -> Result<(), CommandError> {
-    let wanted = WantedClients::new(&spec.clients, spec, endpoints(spec));
-    if revocations == Revocations::Execute {
-        let (state, connecting) = read_access(spec)?;
-        guard::require_flags(
-            &compare_access(&state, &wanted.users, wanted.requires_users, &connecting)?.1,
-            consents,
-        )?;
+/// Compares again, because the member may have been down during the plan. Applied settings need no `consents`: they had
+/// them, and a restore must not undo their revocations.
+pub(crate) fn execute(spec: &Spec, consents: Option<&[Consent]>, output: &Output) -> Result<(), CommandError> {
+    let (state, connecting) = read_access(spec)?;
+    let wanted = wanted(spec, &state)?;
+    if let Some(consents) = consents {
+        guard::require_flags(&compare_access(&state, &wanted.access, &connecting)?.1, consents)?;
     }
-    wanted.execute(spec, revocations, output)?;
+
+    // See `manages_users`.
+    let mut private_dir = DirBuilder::new();
+    private_dir.recursive(true).mode(0o700);
+    private_dir
+        .create(CLIENTS_DIR)
+        .map_err(file_error("create", CLIENTS_DIR))?;
+    wanted.execute(spec, output)?;
     if spec.tls.mode != TlsMode::ClusterCa {
         return Ok(());
     }
@@ -123,10 +137,10 @@ pub(crate) fn execute(
     pki::renew(&dir, spec, &pki::host_name(), now)?;
     start_signing(spec, output);
 
-    let issued = files(spec)?.update(|client| {
+    let issued = files(spec, &wanted)?.update(|client, user| {
         let request = CertificateSpec {
             role: LeafRole::Client,
-            common_name: client.name.clone(),
+            common_name: user.to_owned(),
             names: Vec::new(),
             validity: client.validity(&spec.tls),
         };
@@ -138,16 +152,6 @@ pub(crate) fn execute(
         output.log(StepStatus::Changed, PHASE, line, json!({}));
     }
     Ok(())
-}
-
-/// Restored data has the users of its time, whose access the operator may have ended since.
-pub(crate) fn warn_of_surplus_access(spec: &Spec, output: &Output) {
-    for loss in compare(spec, spec).unwrap_or_default().losses {
-        let apply = shell_command!["provision", "apply"].args(loss.consent.flag());
-        let text =
-            format!("an application has more access in this data than [[clients]] gives it. To end that: {apply}");
-        output.log(StepStatus::Warning, PHASE, &text, json!({}));
-    }
 }
 
 /// How the applications get their files.
@@ -207,12 +211,13 @@ pub(crate) fn lost_address(spec: &Spec) -> Result<Option<IpAddr>, CommandError> 
     Ok(outdated.find_map(|url| missing_address(&url.parse().ok()?)))
 }
 
-fn files(spec: &Spec) -> Result<ApplicationFiles<'_>, CommandError> {
+fn files<'a>(spec: &'a Spec, wanted: &'a WantedClients) -> Result<ApplicationFiles<'a>, CommandError> {
     let dir = CertDir::for_host(&spec.tls);
     let bundle = dir.bundle_path();
     Ok(ApplicationFiles {
         parent: CLIENTS_DIR.into(),
         clients: &spec.clients,
+        revoked: &wanted.access.revoked,
         tls: &spec.tls,
         endpoints: endpoints(spec),
         bundle: std::fs::read_to_string(&bundle).map_err(file_error("read", bundle.display()))?,
@@ -221,7 +226,7 @@ fn files(spec: &Spec) -> Result<ApplicationFiles<'_>, CommandError> {
 }
 
 fn has_current_files(spec: &Spec, wanted: &WantedClients) -> Result<bool, CommandError> {
-    let files = files(spec)?;
+    let files = files(spec, wanted)?;
     let is_current = |client: &ClientEntry| {
         files.dir(client).is_ok_and(|dir| {
             !files.is_due(client, &dir)

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::client::access::{AccessChange, AccessState, Grant, MANAGED_ROLE_PREFIX, ROOT};
+use crate::client::access::{AccessChange, AccessState, Grant, MANAGED_ROLE_PREFIX, REVOKED_ROLE_PREFIX, ROOT};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::ClientEntry;
+use crate::pki::{RevokedUsers, application_of};
 
 /// The user of a client.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -33,17 +34,59 @@ impl ClientEntry {
     }
 }
 
-/// The changes after which exactly the `wanted` users are managed. A user's role is added first and deleted last, so
-/// that an interrupted run still recognises the user.
+/// The users that a store should have.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct WantedAccess {
+    pub(super) users: Vec<ManagedUser>,
+    pub(crate) revoked: RevokedUsers,
+    requires_users: bool,
+}
+
+/// What decides about the users, besides the applications and the store.
+pub(crate) struct AccessRules {
+    pub(crate) requires_users: bool,
+    /// Only then can an application that returns get certificates with another name.
+    pub(crate) issues_certificates: bool,
+    /// The revocations that are known outside the store, which may have been restored from an older backup.
+    pub(crate) revoked: RevokedUsers,
+}
+
+impl WantedAccess {
+    /// Each of the `applications` has its own name.
+    pub(crate) fn new(applications: &[ManagedUser], state: &AccessState, rules: AccessRules) -> WantedAccess {
+        let is_listed = |user: &str| applications.iter().any(|listed| listed.name == application_of(user));
+        let mut revoked = rules.revoked;
+        revoked.0.extend(state.revoked.iter().cloned());
+        for user in state.managed.keys() {
+            revoked.add_predecessor(user);
+            revoked.0.extend((!is_listed(user)).then(|| user.clone()));
+        }
+        if !rules.issues_certificates {
+            revoked.0.retain(|user| !is_listed(user));
+        }
+
+        let with_user_name = |application: &ManagedUser| ManagedUser {
+            name: revoked.user_of(&application.name),
+            ..application.clone()
+        };
+        WantedAccess {
+            users: applications.iter().map(with_user_name).collect(),
+            revoked,
+            requires_users: rules.requires_users,
+        }
+    }
+}
+
+/// The changes after which exactly the wanted users are managed. A user's role is added first and deleted last, and a
+/// revocation is recorded before the deletion, so that the next run completes an interrupted one.
 ///
 /// # Errors
 /// When a user that was made by hand has the name of a wanted one.
-pub(crate) fn access_changes(
-    state: &AccessState,
-    wanted: &[ManagedUser],
-    requires_users: bool,
-) -> Result<Vec<AccessChange>, CommandError> {
-    let mut changes = Vec::new();
+pub(crate) fn access_changes(state: &AccessState, access: &WantedAccess) -> Result<Vec<AccessChange>, CommandError> {
+    let wanted = &access.users;
+    let record_of = |user: &String| format!("{REVOKED_ROLE_PREFIX}{user}");
+    let unrecorded = access.revoked.0.difference(&state.revoked);
+    let mut changes = Vec::from_iter(unrecorded.map(record_of).map(AccessChange::AddRole));
     for name in state
         .managed
         .keys()
@@ -66,7 +109,9 @@ pub(crate) fn access_changes(
         }
         changes.extend(changes_of_user(state, user));
     }
-    if requires_users {
+    let readmitted = state.revoked.difference(&access.revoked.0);
+    changes.extend(readmitted.map(record_of).map(AccessChange::DeleteRole));
+    if access.requires_users {
         changes.extend(enabling(state));
     }
     Ok(changes)
@@ -107,7 +152,7 @@ pub(crate) fn lost_access<'a>(state: &'a AccessState, wanted: &[ManagedUser]) ->
 /// The users for which the managed roles exist. That is all that a host knows about the `[[clients]]` of its cluster.
 pub(crate) fn implied_users(state: &AccessState) -> Vec<ManagedUser> {
     let user = |(name, grants): (&String, &BTreeSet<Grant>)| ManagedUser {
-        name: name.clone(),
+        name: application_of(name).to_owned(),
         grants: grants.clone(),
         is_root: state.users.get(name).is_some_and(|roles| roles.contains(ROOT)),
     };
@@ -190,9 +235,18 @@ mod tests {
         ClusterFile::parse(Path::new("c.toml"), &text).map_err(CommandError::from)
     }
 
+    fn rules(revoked: RevokedUsers) -> AccessRules {
+        AccessRules {
+            requires_users: true,
+            issues_certificates: true,
+            revoked,
+        }
+    }
+
     fn plan(state: &AccessState, clients: &str) -> Result<Vec<String>, CommandError> {
         let wanted: Vec<_> = parse(clients, "")?.clients.iter().map(ClientEntry::user).collect();
-        Ok(access_changes(state, &wanted, true)?
+        let wanted = WantedAccess::new(&wanted, state, rules(RevokedUsers::default()));
+        Ok(access_changes(state, &wanted)?
             .iter()
             .map(ToString::to_string)
             .collect())
@@ -212,6 +266,7 @@ mod tests {
                 ["/a/", "/b/"].map(|prefix| Grant::for_prefix(prefix, true)).into(),
             )]
             .into(),
+            revoked: BTreeSet::new(),
         }
     }
 
@@ -247,7 +302,11 @@ mod tests {
         );
         assert_eq!(
             plan(&state, "").unwrap(),
-            ["delete the user web", "delete the role provision:web"]
+            [
+                "record that the user web is revoked",
+                "delete the user web",
+                "delete the role provision:web"
+            ]
         );
         assert!(
             plan(&state, "{ name = 'ann', read = [''] }")
@@ -255,6 +314,59 @@ mod tests {
                 .to_string()
                 .contains("made by hand")
         );
+    }
+
+    /// Makes a change as the server does, as far as [`AccessState`] shows the names of users.
+    fn execute(state: &mut AccessState, change: AccessChange) {
+        match change {
+            AccessChange::AddRole(role) => match role.strip_prefix(REVOKED_ROLE_PREFIX) {
+                Some(user) => assert!(state.revoked.insert(user.to_owned())),
+                None => drop(state.managed.entry(role.replace(MANAGED_ROLE_PREFIX, "")).or_default()),
+            },
+            AccessChange::DeleteRole(role) => drop(state.managed.remove(&role.replace(MANAGED_ROLE_PREFIX, ""))),
+            AccessChange::AddUser(name) => drop(state.users.insert(name, BTreeSet::new())),
+            AccessChange::DeleteUser(name) => drop(state.users.remove(&name)),
+            _ => {}
+        }
+    }
+
+    proptest::proptest! {
+        /// Each step lists some of two applications, and may first restore any earlier state, or lose the signer's record.
+        #[test]
+        fn revoked_user_never_returns(steps: Vec<([bool; 2], Option<proptest::sample::Index>, bool)>) {
+            let (mut state, mut record) = (AccessState::default(), RevokedUsers::default());
+            let (mut backups, mut present, mut ended) = (vec![state.clone()], BTreeSet::new(), BTreeSet::new());
+            for (is_listed, restored, loses_record) in steps {
+                match restored {
+                    Some(backup) => state = backup.get(&backups).clone(),
+                    None if loses_record => record = RevokedUsers::default(),
+                    None => {}
+                }
+                let listed = ["a", "b"].into_iter().zip(is_listed).filter(|(_, is_listed)| *is_listed);
+                let applications = Vec::from_iter(listed.map(|(name, _)| ManagedUser {
+                    name: name.to_owned(),
+                    grants: BTreeSet::new(),
+                    is_root: false,
+                }));
+
+                // The signer also knows the applications that it has had.
+                let is_removed = |user: &&String| applications.iter().all(|it| it.name != application_of(user));
+                record.0.extend(present.iter().filter(is_removed).cloned());
+                let wanted = WantedAccess::new(&applications, &state, rules(record));
+                for change in access_changes(&state, &wanted).expect("a plan") {
+                    execute(&mut state, change);
+                }
+
+                let users = BTreeSet::from_iter(state.users.keys().filter(|user| *user != ROOT).cloned());
+                ended.extend(present.difference(&users).cloned());
+                proptest::prop_assert!(users.is_disjoint(&ended), "{users:?} {ended:?}");
+                proptest::prop_assert_eq!(users.len(), applications.len());
+                let keeps_user = |user: &String| is_removed(&user) || users.contains(user);
+                proptest::prop_assert!(present.iter().all(keeps_user), "{present:?} -> {users:?}");
+                (present, record) = (users, wanted.revoked);
+                backups.push(state.clone());
+            }
+        }
     }
 
     #[test]

@@ -91,8 +91,18 @@ impl History {
     /// The users of the last deployed file. `None` while a run is unfinished, and if the record cannot be understood.
     pub(crate) fn users(&self) -> Option<Vec<ManagedUser>> {
         let last = self.last().filter(|_| self.unfinished.is_none())?;
-        let user = |table: &String| Some(toml::from_str::<ClientEntry>(table).ok()?.user());
-        last.client_tables().values().map(user).collect()
+        Some(last.clients()?.iter().map(ClientEntry::user).collect())
+    }
+
+    /// The applications that an earlier deployment had, and the last finished one lacks.
+    pub(crate) fn removed_applications(&self) -> BTreeSet<&str> {
+        let Some(last) = self.last_finished() else {
+            return BTreeSet::new();
+        };
+        let present = last.client_tables();
+        let earlier = self.deployments.iter().filter(|it| it.number < last.number);
+        let names = earlier.flat_map(|deployment| deployment.client_tables().into_keys());
+        names.filter(|name| !present.contains_key(name)).collect()
     }
 
     /// By whom and when the run was begun that has not finished.
@@ -181,6 +191,12 @@ impl History {
 }
 
 impl Deployment {
+    /// `None` if the record cannot be understood.
+    pub(crate) fn clients(&self) -> Option<Vec<ClientEntry>> {
+        let tables = self.client_tables();
+        tables.values().map(|table| toml::from_str(table).ok()).collect()
+    }
+
     /// The text of each application's table, by name. Up to 0.4.0, a name such as `secret-store` hid the values.
     pub(crate) fn client_tables(&self) -> BTreeMap<&str, String> {
         let mut tables: BTreeMap<&str, String> = BTreeMap::new();

@@ -76,6 +76,9 @@ pub(crate) struct Access {
     /// Whether a port without TLS is kept for clients that have no user yet.
     #[serde(default)]
     pub(crate) has_plain_port: bool,
+    /// The revocations that the host has recorded outside the store.
+    #[serde(default)]
+    pub(crate) revoked: crate::pki::RevokedUsers,
     /// The address in the files of these applications, if the host no longer has it.
     pub(crate) lost_address: Option<IpAddr>,
     /// Why the host itself cannot connect to its member at that address.

@@ -5,17 +5,20 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{CertDir, PkiError};
+use super::{CertDir, PkiError, RevokedUsers};
 use crate::host::state_file;
 
 const FILE: &str = "applications.json";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Applications {
-    /// For each common name, the validity of its certificates in seconds.
+    /// For each application, the validity of its certificates in seconds.
     pub(crate) validities: BTreeMap<String, u64>,
     /// The client URLs of the members.
     pub(crate) endpoints: Vec<String>,
+    /// The store has this list too, but a restore can roll that one back. Absent before 0.6.0.
+    #[serde(default, skip_serializing_if = "RevokedUsers::is_empty")]
+    pub(crate) revoked: RevokedUsers,
 }
 
 impl Applications {

@@ -31,6 +31,7 @@ mod protocol;
 mod rate_limit;
 mod renewal;
 pub(crate) mod results;
+mod revoked_users;
 mod rotation;
 mod seed;
 #[cfg(test)]
@@ -58,6 +59,7 @@ pub(crate) use renewal::{
     IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, due_at, ensure_ca, install_certificate,
     issue_missing, renew, renew_all, renewal_reason,
 };
+pub(crate) use revoked_users::{RevokedUsers, application_of};
 pub(crate) use rotation::{Rotation, RotationPhase, RotationProgress, advance_rotation, start_key_rotation};
 pub(crate) use seed::{SeedJoin, confirm_join, create_seeded_ca, waiting_hosts};
 pub(crate) use serve::{Admission, ConnectionOutcome, admission, serve};

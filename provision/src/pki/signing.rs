@@ -12,7 +12,7 @@ use super::protocol::{Connection, Envelope, GrantedCertificates, Purpose, Signin
 use super::token::{TokenClaim, allows};
 use super::{
     Applications, CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, TokenStore, TrustedCas,
-    cert_dir, common_name,
+    application_of, cert_dir, common_name,
 };
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock;
@@ -194,14 +194,22 @@ impl<'a> Signing<'a> {
 
     /// An application stays with the CA of its certificate, so that a leaked key cannot follow a rotation.
     fn for_application(&self, presented: &LeafCertificate) -> Result<GrantedCertificates, PkiError> {
-        let name = &presented.common_name;
-        let Applications { validities, endpoints } = Applications::read(self.dir)?;
-        let Some(seconds) = validities
-            .get(name)
-            .filter(|_| *name == self.request.host && presented.names.is_empty())
-        else {
-            return Err(PkiError::refused(format!("the cluster's file has no client {name:?}")));
+        let (name, user) = (&self.request.host, &presented.common_name);
+        let Applications {
+            validities,
+            endpoints,
+            revoked,
+        } = Applications::read(self.dir)?;
+        let is_own_certificate = application_of(user) == name && presented.names.is_empty();
+        let Some(seconds) = validities.get(name).filter(|_| is_own_certificate) else {
+            return Err(PkiError::refused(format!("the cluster's file has no client {user:?}")));
         };
+        if revoked.user_of(name) != *user {
+            return Err(PkiError::refused(format!(
+                "this certificate was revoked when {name} was removed; copy its new files here"
+            )));
+        }
+
         let has_issued = |ca: &CertificateAuthority| {
             TrustedCas::read(ca.pem())
                 .and_then(|ca| presented.verify(LeafRole::Client, &ca, self.now))
@@ -215,7 +223,7 @@ impl<'a> Signing<'a> {
         };
         let certificate = CertificateSpec {
             role: LeafRole::Client,
-            common_name: name.clone(),
+            common_name: user.clone(),
             names: Vec::new(),
             validity: TimeSpan::from_secs(*seconds),
         };

@@ -20,6 +20,8 @@ pub(crate) const ROOT: &str = "root";
 /// A role with this prefix and a user's name marks that user as managed by `provision`. Unlike a file on a host, it is
 /// restored together with the user.
 pub(crate) const MANAGED_ROLE_PREFIX: &str = "provision:";
+/// A role with this prefix and a user's name records that the user was revoked. It has no permissions.
+pub(crate) const REVOKED_ROLE_PREFIX: &str = "provision-revoked:";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct AccessState {
@@ -28,6 +30,9 @@ pub(crate) struct AccessState {
     pub(crate) users: BTreeMap<String, BTreeSet<String>>,
     /// The permissions of each managed role, by the name of its user.
     pub(crate) managed: BTreeMap<String, BTreeSet<Grant>>,
+    /// The users of applications that were removed. Absent before 0.6.0.
+    #[serde(default)]
+    pub(crate) revoked: BTreeSet<String>,
 }
 
 /// A permission for a range of keys.
@@ -101,7 +106,10 @@ impl fmt::Display for Grant {
 impl fmt::Display for AccessChange {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            AccessChange::AddRole(role) => write!(formatter, "add the role {role}"),
+            AccessChange::AddRole(role) => match role.strip_prefix(REVOKED_ROLE_PREFIX) {
+                Some(user) => write!(formatter, "record that the user {user} is revoked"),
+                None => write!(formatter, "add the role {role}"),
+            },
             AccessChange::DeleteRole(role) => write!(formatter, "delete the role {role}"),
             AccessChange::Permit { role, grant } => write!(formatter, "let {role} {grant}"),
             AccessChange::Forbid { role, grant } => write!(formatter, "no longer let {role} {grant}"),
@@ -128,6 +136,9 @@ impl MemberClient {
             .call("RoleList", timeout, auth.role_list(AuthRoleListRequest {}))?
             .roles
         {
+            state
+                .revoked
+                .extend(role.strip_prefix(REVOKED_ROLE_PREFIX).map(str::to_owned));
             if let Some(user) = role.strip_prefix(MANAGED_ROLE_PREFIX).map(str::to_owned) {
                 let response = self.call("RoleGet", timeout, auth.role_get(AuthRoleGetRequest { role }))?;
                 let grants = response.perm.into_iter().map(|it| Grant {

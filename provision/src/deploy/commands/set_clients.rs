@@ -1,6 +1,6 @@
 //! `provision set-clients`: converges users, roles and renewals on a host, for `provision deploy`.
 
-use crate::applications::{Revocations, WantedClients};
+use crate::applications::WantedClients;
 use crate::command::CommandError;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
@@ -11,6 +11,6 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     let wanted: WantedClients = serde_json::from_reader(std::io::stdin())
         .map_err(|error| CommandError::usage(format!("this command is for provision deploy: {error}")))?;
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
-    wanted.execute(&spec, Revocations::Execute, output)?;
+    wanted.execute(&spec, output)?;
     Ok(Exit::Done)
 }

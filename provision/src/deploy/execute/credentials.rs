@@ -6,8 +6,9 @@ use crate::command::CommandError;
 use crate::config::{ClientEntry, LeafRole};
 use crate::deploy::context::Context;
 use crate::deploy::observe::Host;
+use crate::deploy::plan::applications::wanted_clients;
 use crate::output::StepStatus;
-use crate::pki::PkiInventory;
+use crate::pki::{PkiInventory, RevokedUsers};
 
 /// The certificates that [`Credentials::update`] has issued.
 #[derive(Clone, Copy, Default)]
@@ -20,14 +21,17 @@ pub(crate) struct Credentials<'a> {
     context: &'a Context<'a>,
     /// The host with the CA.
     signer: &'a Host,
+    revoked: RevokedUsers,
 }
 
 impl<'a> Credentials<'a> {
     /// `None` without a CA that all members trust, as at the start of a rotation.
     pub(crate) fn new(context: &'a Context<'a>, hosts: &[Host], signer: Option<&'a Host>) -> Option<Credentials<'a>> {
+        let file = &context.file;
         let credentials = Credentials {
             context,
             signer: signer?,
+            revoked: wanted_clients(&file.clients, file, hosts, signer).access.revoked,
         };
         let is_trusted = hosts
             .iter()
@@ -99,9 +103,9 @@ impl<'a> Credentials<'a> {
         if !bundle.is_empty() {
             secrets.save_client_bundle(bundle)?;
         }
-        let lines = self.files().update(|client| {
+        let lines = self.files().update(|client, user| {
             let validity = client.validity(&file.tls).to_string();
-            let [_, certificate, key] = self.issue(&["--common-name", &client.name, "--validity", &validity])?;
+            let [_, certificate, key] = self.issue(&["--common-name", user, "--validity", &validity])?;
             Ok((certificate, key))
         })?;
         for line in &lines {
@@ -111,11 +115,12 @@ impl<'a> Credentials<'a> {
         Ok(issued)
     }
 
-    fn files(&self) -> ApplicationFiles<'a> {
+    fn files(&self) -> ApplicationFiles<'_> {
         let file = &self.context.file;
         ApplicationFiles {
             parent: self.context.secrets.applications_path(),
             clients: &file.clients,
+            revoked: &self.revoked,
             tls: &file.tls,
             endpoints: file.endpoints(),
             bundle: self.pki().bundle.clone(),

@@ -1,6 +1,7 @@
 //! Plans the users, roles and renewals with which a running cluster matches `[[clients]]`.
 
 use super::invariants;
+use crate::applications::files::add_revocations;
 use crate::applications::{WantedClients, compare_access};
 use crate::client::access::AccessState;
 use crate::command::CommandError;
@@ -9,7 +10,9 @@ use crate::config::ClientEntry;
 use crate::deploy::ClusterFile;
 use crate::deploy::history::History;
 use crate::deploy::observe::Host;
+use crate::deploy::secrets::SecretsDir;
 use crate::exit_code::Exit;
+use crate::pki::application_of;
 
 pub(crate) const PHASE: &str = "clients";
 
@@ -29,17 +32,21 @@ pub(crate) fn plan<'a>(
     hosts: &'a [Host],
     signer: Option<&'a Host>,
 ) -> Result<AccessPlan<'a>, CommandError> {
-    // All members have the same users, so any host that could list them will do.
-    let reports = hosts.iter().filter_map(|host| host.state.access.clone());
-    let (state, listing_error) = match reports.reduce(Result::or).transpose() {
-        Ok(state) => (state.unwrap_or_default(), None),
-        Err(error) => (AccessState::default(), Some(error.message)),
-    };
+    plan_for(&file.clients, file, hosts, signer)
+}
 
-    let wanted = wanted_clients(file);
+fn plan_for<'a>(
+    clients: &[ClientEntry],
+    file: &ClusterFile,
+    hosts: &'a [Host],
+    signer: Option<&'a Host>,
+) -> Result<AccessPlan<'a>, CommandError> {
+    let (state, listing_error) = present_access(hosts);
+    let history = History::newest(hosts.iter().map(|host| &host.history), file);
+    let wanted = wanted_clients(clients, file, hosts, signer);
     let connecting: Vec<String> = hosts.iter().flat_map(|host| host.state.connecting.clone()).collect();
-    let (user_changes, mut losses) = compare_access(&state, &wanted.users, wanted.requires_users, &connecting)
-        .map_err(CommandError::with_progress_note)?;
+    let (user_changes, mut losses) =
+        compare_access(&state, &wanted.access, &connecting).map_err(CommandError::with_progress_note)?;
 
     let mut changes: Vec<String> = user_changes.iter().map(ToString::to_string).collect();
     if signer.is_some_and(|host| host.state.pki.applications != wanted.applications) {
@@ -54,7 +61,11 @@ pub(crate) fn plan<'a>(
         return Err(CommandError::of_hosts(Exit::Failed, text));
     }
 
-    losses.extend(readmissions(file, hosts, &state));
+    for loss in returns(clients, &history, &state) {
+        if losses.iter().all(|listed| listed.consent != loss.consent) {
+            losses.push(loss);
+        }
+    }
     let plan = AccessPlan {
         host: signer.unwrap_or(&hosts[0]),
         changes,
@@ -66,50 +77,78 @@ pub(crate) fn plan<'a>(
     Ok(plan)
 }
 
-/// A recovery changes nobody's access. It only adds what the deployed clients lack in older data, or on a new signing host.
+/// A recovery gives older data the applications of the last deployment, whose revocations have had their consent. If
+/// all hosts were lost, only the file knows them. A recovery does not fail for its users.
 pub(crate) fn plan_for_recovery<'a>(file: &ClusterFile, hosts: &'a [Host], signer: Option<&'a Host>) -> AccessPlan<'a> {
     let history = History::newest(hosts.iter().map(|host| &host.history), file);
-    let is_client = |(key, _): &(&String, &String)| key.starts_with("clients.");
-    let is_deployed = history.last_finished().is_none_or(|last| {
-        last.entries
-            .iter()
-            .filter(is_client)
-            .eq(file.entries.iter().filter(is_client))
-    });
+    let clients = match history.last_finished() {
+        Some(deployment) => deployment.clients(),
+        None => Some(file.clients.clone()),
+    };
 
-    match plan(file, hosts, signer) {
-        Ok(plan) if is_deployed && plan.losses.is_empty() => plan,
-        _ => AccessPlan {
+    let clients = clients.ok_or_else(|| CommandError::failed("the record of the last deployment is damaged"));
+    match clients.and_then(|clients| plan_for(&clients, file, hosts, signer)) {
+        Ok(plan) => AccessPlan {
+            losses: Vec::new(),
+            ..plan
+        },
+        Err(error) => AccessPlan {
             host: &hosts[0],
             changes: Vec::new(),
-            wanted: wanted_clients(file),
+            wanted: wanted_clients(&file.clients, file, hosts, signer),
             losses: Vec::new(),
-            listing_error: None,
+            listing_error: Some(error.cause().to_string()),
         },
     }
 }
 
-/// A certificate outlives its user, so adding a deleted application again makes its old keys work.
-fn readmissions(file: &ClusterFile, hosts: &[Host], state: &AccessState) -> Vec<Loss> {
-    let history = History::newest(hosts.iter().map(|host| &host.history), file);
-    let added = file
-        .clients
-        .iter()
-        .filter(|client| !state.users.contains_key(&client.name));
+/// The users, or why they are unknown. All members have the same, so any host that could list them will do.
+fn present_access(hosts: &[Host]) -> (AccessState, Option<String>) {
+    let reports = hosts.iter().filter_map(|host| host.state.access.clone());
+    match reports.reduce(Result::or).transpose() {
+        Ok(state) => (state.unwrap_or_default(), None),
+        Err(error) => (AccessState::default(), Some(error.message)),
+    }
+}
 
-    let readmission = |ClientEntry { name, .. }: &ClientEntry| {
+/// Takes the revocations from the store, the signer, the history and this machine's files, because each may be lost.
+pub(crate) fn wanted_clients(
+    clients: &[ClientEntry],
+    file: &ClusterFile,
+    hosts: &[Host],
+    signer: Option<&Host>,
+) -> WantedClients {
+    let (state, _) = present_access(hosts);
+    let mut recorded = signer
+        .map(|host| host.state.pki.applications.clone())
+        .unwrap_or_default();
+    let files = SecretsDir::beside(&file.path).applications_path();
+    add_revocations(&files, &mut recorded.revoked);
+
+    // Releases up to 0.5.0 recorded a removal only in the history.
+    let history = History::newest(hosts.iter().map(|host| &host.history), file);
+    let has_no_user = |name: &&str| !state.users.contains_key(*name);
+    let removed = history.removed_applications().into_iter().filter(has_no_user);
+    recorded.revoked.0.extend(removed.map(str::to_owned));
+
+    WantedClients::new(clients, &file.hosts[0].spec, file.endpoints(), &state, &recorded)
+}
+
+/// An application that returns may be a sign of an outdated file.
+fn returns(clients: &[ClientEntry], history: &History, state: &AccessState) -> Vec<Loss> {
+    let has_user = |client: &&ClientEntry| state.users.keys().any(|user| application_of(user) == client.name);
+    let loss = |ClientEntry { name, .. }: &ClientEntry| {
         Some(Loss {
             text: format!(
-                "the application {name} was deleted {}, and its old certificates would work again. Check that the file \
-                 is up to date",
+                "the application {name} was deleted {}, and would get access again. Check that the file is up to date",
                 history.deletion_of(name)?
             ),
             consent: Consent::Readmit(name.clone()),
         })
     };
-    added.filter_map(readmission).collect()
-}
-
-fn wanted_clients(file: &ClusterFile) -> WantedClients {
-    WantedClients::new(&file.clients, &file.hosts[0].spec, file.endpoints())
+    clients
+        .iter()
+        .filter(|client| !has_user(client))
+        .filter_map(loss)
+        .collect()
 }

@@ -108,7 +108,10 @@ pub(super) fn assert_access(plan: &AccessPlan<'_>, changes: &[AccessChange]) {
 
     for change in changes {
         if let AccessChange::DeleteUser(name) = change {
-            let needs_consent = asks_for(&plan.losses, &Consent::Revoke(name.clone()));
+            let needs_consent = asks_for(
+                &plan.losses,
+                &Consent::Revoke(crate::pki::application_of(name).to_owned()),
+            );
             assert!(needs_consent, "the user {name} is deleted without consent");
         }
     }

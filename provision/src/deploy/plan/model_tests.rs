@@ -254,6 +254,7 @@ impl World {
             managed: users
                 .map(|name| (name.clone(), [Grant::for_prefix("/", true)].into()))
                 .collect(),
+            ..AccessState::default()
         }));
 
         host.state

@@ -124,6 +124,7 @@ fn access(spec: &Spec, client: &mut MemberClient) -> Result<Access, CommandError
         connecting: seen.into_iter().map(|certificate| certificate.name).collect(),
         configured: spec.clients.iter().map(ClientEntry::user).collect(),
         deployed: None,
+        revoked: crate::applications::recorded_on_host(spec)?.revoked,
         requires_users: spec.requires_users(),
         has_plain_port: spec.keeps_plain_port(),
         lost_address: single_host::lost_address(spec)?,

@@ -6,7 +6,7 @@ use provision_base::text::list_words;
 
 use super::server::{access_remedy, with_log_lines};
 use super::server_log;
-use crate::applications::{ManagedUser, compare_access, implied_users};
+use crate::applications::{AccessRules, ManagedUser, WantedAccess, compare_access, implied_users};
 use crate::command::{Hint, ShellCommand, shell_command};
 use crate::diagnosis::evidence::{Access, Claim, Evidence, JudgedClaim, Verdict};
 use crate::diagnosis::observation::{Cure, Drift, Observed};
@@ -225,10 +225,15 @@ impl Situation {
             .find_map(|(_, observation, evidence)| Some((observation, evidence.access.as_ref().ok()?)))?;
         let (wanted, command) = self.wanted_users(observation, access);
 
-        let requires_users = access.requires_users || (!wanted.is_empty() && !access.has_plain_port);
+        let rules = AccessRules {
+            requires_users: access.requires_users || (!wanted.is_empty() && !access.has_plain_port),
+            issues_certificates: true,
+            revoked: access.revoked.clone(),
+        };
+        let wanted_access = WantedAccess::new(&wanted, &access.state, rules);
 
         // The advice comes from the comparison that its command makes.
-        let (detail, remedy) = match compare_access(&access.state, &wanted, requires_users, &access.connecting) {
+        let (detail, remedy) = match compare_access(&access.state, &wanted_access, &access.connecting) {
             Ok((changes, losses)) => {
                 let detail = format!("the first missing step is to {}", changes.first()?);
                 let flags = losses.iter().flat_map(|loss| loss.consent.flag());

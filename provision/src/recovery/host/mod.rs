@@ -1,5 +1,6 @@
 //! The pipeline's target on the host where the command runs.
 
+mod access;
 mod archive_watch;
 mod given_up;
 mod peers;
@@ -24,7 +25,6 @@ use super::pipeline::Target;
 use super::plan::{Action, Plan, Step};
 use super::request::{Goal, Request};
 use super::results::{NoRebuild, PlanDetails, RebuiltMember};
-use crate::applications::single_host;
 use crate::backup::ahead::Ahead;
 use crate::backup::newest::{Comparison, Reading, Source};
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
@@ -370,10 +370,6 @@ impl Target for ThisHost<'_> {
             );
         } else if self.rebuilt.is_some() {
             output.line(RESTART_CLIENTS);
-        }
-
-        if self.rebuilt.is_some() && member.has_service() {
-            single_host::warn_of_surplus_access(self.rebuild.spec, output);
         }
 
         // The other commands promise only the new member. A recovery is complete when the other hosts have rejoined.

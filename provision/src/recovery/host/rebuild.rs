@@ -9,9 +9,9 @@ use clap::Args;
 use provision_base::text::pluralize;
 use serde_json::json;
 
-use super::archive_watch;
 use super::peers::{self, NewCluster};
 use super::survey::HostData;
+use super::{access, archive_watch};
 use crate::backup::local_member::{LocalMember, OwnUrls, ServiceArguments};
 use crate::backup::locations::BackupDirArguments;
 use crate::backup::newest::{Ancestor, SelectedSnapshot};
@@ -210,6 +210,9 @@ impl<'a> Rebuild<'a> {
         let data = self.replace_data(selected, &new)?;
         self.member.record(&new)?;
         self.member.start(self.is_alone())?;
+        if self.member.has_service() {
+            access::update(self.spec, self.output);
+        }
         Ok(Rebuilt {
             source: selected.description.clone(),
             data,

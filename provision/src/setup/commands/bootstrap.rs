@@ -18,7 +18,7 @@ pub(crate) struct BootstrapArguments {
     /// Overwrite files that were edited by hand; a copy is kept as NAME.orig-TIME
     #[arg(long)]
     pub(crate) overwrite_drift: bool,
-    /// Consent to a loss without a prompt: disable:SETTING, revoke:CLIENT or new-ca:CLUSTER; can be repeated
+    /// Consent to a loss without a prompt: disable:SETTING, revoke:CLIENT, readmit:CLIENT or new-ca:CLUSTER; can be repeated
     #[arg(long, value_name = "STEP:TARGET")]
     allow: Vec<Consent>,
     /// In a cluster, how long to wait for the other members, or for this host's turn to restart

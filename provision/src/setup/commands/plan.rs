@@ -14,7 +14,7 @@ pub(crate) struct PlanArguments {
     /// Include files that were edited by hand, and plan to overwrite them
     #[arg(long)]
     pub(crate) overwrite_drift: bool,
-    /// Consent to a loss without a prompt: disable:SETTING, revoke:CLIENT or new-ca:CLUSTER; can be repeated
+    /// Consent to a loss without a prompt: disable:SETTING, revoke:CLIENT, readmit:CLIENT or new-ca:CLUSTER; can be repeated
     #[arg(long, value_name = "STEP:TARGET")]
     allow: Vec<Consent>,
 }

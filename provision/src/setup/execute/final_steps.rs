@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::applications::{Revocations, authentication, single_host};
+use crate::applications::{authentication, single_host};
 use crate::client::{MemberAddress, MemberClient, MemberStatus, MembershipClient};
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::{Cluster, Spec};
@@ -31,21 +31,21 @@ pub(crate) fn execute(
             FinalStep::StartSigner => token::start_signing(spec, output),
             FinalStep::RecordMember => founding::record_member(prepared, status, output)?,
             FinalStep::SetClients(_) => {
-                let revocations = match prepared.configuration.version {
-                    ConfigVersion::Applied => Revocations::Skip,
-                    ConfigVersion::Edited => Revocations::Execute,
-                };
-                single_host::execute(spec, revocations, &request.consents, output).map_err(|error| {
+                let is_edited = prepared.configuration.version == ConfigVersion::Edited;
+                single_host::execute(spec, is_edited.then_some(&request.consents), output).map_err(|error| {
                     let cause = format!("the settings are applied, but not [[clients]]: {}", error.cause());
                     CommandError::new(ErrorKind::PartlyDone, cause).with_hints(error.hints().to_vec())
                 })?;
             }
             FinalStep::EnableAuthentication => {
-                let was_disabled = authentication::enable(spec).map_err(|error| {
-                    let cause = format!("the settings are applied, but authentication is not enabled: {error}");
-                    CommandError::new(ErrorKind::PartlyDone, cause).hint(Hint::text("run this again"))
-                })?;
-                if !was_disabled {
+                let member = MemberClient::connect(&MemberAddress::local(spec));
+                let changes = member
+                    .and_then(|member| authentication::enable(&member))
+                    .map_err(|error| {
+                        let cause = format!("the settings are applied, but authentication is not enabled: {error}");
+                        CommandError::new(ErrorKind::PartlyDone, cause).hint(Hint::text("run this again"))
+                    })?;
+                if changes.is_empty() {
                     outcome = (StepStatus::Ok, "authentication is enabled".to_owned());
                 }
             }

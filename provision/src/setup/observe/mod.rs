@@ -142,13 +142,11 @@ fn clients(prepared: &PreparedTarget) -> Result<single_host::Difference, Command
     let wanted = &prepared.configuration;
     let difference = single_host::compare(running(prepared), &wanted.spec);
 
-    // A recovery only adds what older data lacks. It takes nobody's access, and does not fail for that.
+    // The applied settings have had their consent, and a recovery does not fail for its users.
     if wanted.version == ConfigVersion::Applied {
-        let difference = difference.unwrap_or_default();
-        return Ok(if difference.losses.is_empty() {
-            difference
-        } else {
-            single_host::Difference::additions()
+        return Ok(single_host::Difference {
+            losses: Vec::new(),
+            ..difference.unwrap_or_default()
         });
     }
     difference
