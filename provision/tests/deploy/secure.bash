@@ -29,6 +29,10 @@ stranger() {
     done
 }
 
+has_plain_peer_port() {
+    curl --silent --fail --noproxy '*' --output /dev/null "http://$(address "$1"):2380/members"
+}
+
 expect_two_choices() {
     operate 8 "[[clients]]" "$1"
     said "listen.accept_unauthenticated = true"
@@ -42,13 +46,14 @@ open_cluster_of_the_previous_release_serves_a_writer() {
     edit 's/^# mode = .*/mode = "off"/'
     operate 0 "http://db-3.$DOMAIN:2379" "provision deploy cluster.toml"
     expect 0 OK db-1 holdfast put canary alive
+    has_plain_peer_port db-2 || fail "the peer port does not respond"
+
+    switch_operator_to "$WORK"/current/*.deb
+    edit "s/^packages = .*/packages = [\"$(basename "$WORK"/current/*.deb)\"]/"
     point_writer_at "export ETCDCTL_ENDPOINTS=$PLAIN_ENDPOINTS"
     : >"$HOME_DIR/acknowledged"
     start_writer_with /srv/writer /web/load/
     wait_for_writes
-
-    switch_operator_to "$WORK"/current/*.deb
-    edit "s/^packages = .*/packages = [\"$(basename "$WORK"/current/*.deb)\"]/"
 }
 
 open_cluster_needs_a_choice() {
@@ -94,7 +99,7 @@ cluster_is_secured_despite_interruptions() {
     report_failed_writes "until the end of the second round"
 
     stranger 0 alive
-    operate 0 "" "! curl --silent --noproxy '*' http://$(address db-2):2380/members"
+    ! has_plain_peer_port db-2 || fail "the peer port serves strangers"
     operate 0 "In sync" "provision deploy cluster.toml --plan"
     operate 0 "3 of 3 members serving" "provision status --cluster cluster.toml"
 }
