@@ -281,11 +281,16 @@ impl<'a> Planner<'a, '_> {
             self.plan.notes.push(note);
         }
 
-        // The first member with a certificate must not have an earlier release, which cannot read its settings.
+        // The host of a new CA gets its settings before its turn, and an earlier release may be unable to read them.
+        let gains_tls =
+            |host: &&Host| host.spec().tls.is_on() && host.present.as_ref().is_some_and(|spec| !spec.tls.is_on());
+        let is_being_secured = securing::is_under_way(hosts) || serving.iter().any(gains_tls);
         let outdated = select(serving.iter().copied(), |host| needs_upgrade(host));
         let is_whole = ClusterMember::why_none_can_restart(members).is_none();
-        if securing::is_under_way(hosts) && !outdated.is_empty() && is_whole {
-            self.refuse_restart_of_two();
+        if is_being_secured && !outdated.is_empty() && is_whole && !ClusterMember::any_out_of_space(members) {
+            if members.len() > 1 {
+                self.refuse_restart_of_two();
+            }
             self.plan.one_by_one(&Action::Upgrade, &outdated);
             self.plan.is_partial = true;
             return;
