@@ -1,7 +1,9 @@
-//! The restore drill: restores a backup into a test member on loopback, and compares its content with what was
+//! The restore drill: restores a backup into a test member, and compares its content with what was
 //! recorded when the backup was made.
 
 use std::fmt::Debug;
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,10 +12,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::snapshot::{BackupMeta, remove_tree, write_private};
-use super::source::connect;
+use super::source::CONNECT_TIMEOUT;
 use super::{BackupError, LocalBackups, check_free_space};
 use crate::backup::scratch_member::{ScratchMember, ScratchOptions};
-use crate::client::{KeyHash, MemberAddress, MemberClient};
+use crate::client::{KeyHash, MemberClient};
 use crate::clock::{self, Deadline};
 use crate::config::ByteSize;
 use crate::host::maintenance::runs::write_history;
@@ -101,7 +103,10 @@ impl ScratchDir {
     /// When the directory cannot be created, or there is not enough space.
     pub(crate) fn create(path: PathBuf, size: ByteSize) -> Result<ScratchDir, BackupError> {
         ScratchDir::clear(&path)?;
-        std::fs::create_dir(&path).map_err(file_error("create", path.display()))?;
+        DirBuilder::new()
+            .mode(0o700)
+            .create(&path)
+            .map_err(file_error("create", path.display()))?;
         chown_like(&path, crate::host::parent_dir(&path))?;
         let scratch = ScratchDir(path);
         check_free_space(&scratch.0, size)?;
@@ -175,7 +180,6 @@ pub(crate) fn drill(
         data_dir: &data_dir,
         name: NAME,
         log: &log,
-        peer_port: None,
     })?;
     let timeout = STARTUP_TIMEOUT.min(deadline.remaining());
     let (mut client, header, _) = match wait_for_leadership(&mut member, timeout) {
@@ -237,13 +241,12 @@ pub(crate) fn wait_for_leadership(
     member: &mut ScratchMember,
     timeout: Duration,
 ) -> Result<(MemberClient, ResponseHeader, bool), DrillFailure> {
-    // Loopback connections do not need TLS.
-    let address = MemberAddress::at(member.client().clone(), None);
+    let socket = member.client_socket();
     let result = clock::wait_for(timeout, || {
         if let Some(why) = member.exit_reason() {
             return Some(Err(DrillFailure::Exited(why)));
         }
-        let mut client = connect(&address).ok()?;
+        let mut client = MemberClient::connect_to_socket(&socket, CONNECT_TIMEOUT).ok()?;
         let (header, has_auth) = client.auth_status().ok()?;
         Some(Ok((client, header, has_auth)))
     });

@@ -1,18 +1,18 @@
-//! A temporary server on loopback, which a provision command runs beside the host's own.
+//! A temporary server, which a provision command runs beside the host's own.
+//!
+//! It serves a backup's keys without TLS, so it has no TCP port: its client and peer sockets are in a directory that only
+//! its owner can enter.
 
 use std::fs::File;
-use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child as Process, Command, Stdio};
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, mkdtemp};
 use provision_base::subprocess::hide_variables;
-use tokio::net::TcpSocket;
 
 use crate::clock;
-use crate::config::HttpUrl;
 use crate::host::server_tool::server_arguments;
 use crate::host::{HostError, ServerTool, file_error};
 
@@ -20,6 +20,8 @@ use crate::host::{HostError, ServerTool, file_error};
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of log lines to include in an error message.
 const LOG_LINES_SHOWN: usize = 5;
+/// The sockets are not beside the data: their paths may have only 107 bytes, and a network file system may have none.
+const SOCKET_DIR_TEMPLATE: &str = "/tmp/holdfast-scratch-XXXXXX";
 
 /// How to start the server.
 #[derive(Clone, Debug)]
@@ -29,17 +31,14 @@ pub(crate) struct ScratchOptions<'a> {
     pub(crate) name: &'a str,
     /// The file to which the server's log is written.
     pub(crate) log: &'a Path,
-    /// The peer port on loopback; `None` for any free port.
-    pub(crate) peer_port: Option<u16>,
 }
 
 /// A running server; stopped when dropped.
 #[derive(Debug)]
 pub(crate) struct ScratchMember {
     process: Process,
-    client: HttpUrl,
-    log: std::path::PathBuf,
-    _ports: [ReservedPort; 2],
+    log: PathBuf,
+    sockets: SocketDir,
 }
 
 impl ScratchMember {
@@ -52,11 +51,9 @@ impl ScratchMember {
         let shown = program.display();
         let log = File::create(options.log).map_err(file_error("create", options.log.display()))?;
         let errors = log.try_clone().map_err(file_error("reopen", options.log.display()))?;
-        let reserve = || ReservedPort::new().map_err(file_error("reserve a port on", "127.0.0.1"));
-        let (client_port, peer_port) = (reserve()?, reserve()?);
-        let client = HttpUrl::on_loopback(client_port.number);
-        let peer = HttpUrl::on_loopback(options.peer_port.unwrap_or(peer_port.number));
-        let (client_url, peer_url) = (client.to_string(), peer.to_string());
+        let sockets = SocketDir::create()?;
+        let [client_url, peer_url] =
+            [sockets.client(), sockets.peer()].map(|path| format!("unix://{}", path.display()));
         let data_dir = options.data_dir.display().to_string();
 
         let members = format!("{}={peer_url}", options.name);
@@ -86,15 +83,14 @@ impl ScratchMember {
             .map_err(file_error("run", shown))?;
         Ok(ScratchMember {
             process,
-            client,
             log: options.log.to_owned(),
-            _ports: [client_port, peer_port],
+            sockets,
         })
     }
 
-    /// The server's client URL.
-    pub(crate) fn client(&self) -> &HttpUrl {
-        &self.client
+    /// The Unix socket for clients.
+    pub(crate) fn client_socket(&self) -> PathBuf {
+        self.sockets.client()
     }
 
     /// Why the server exited unexpectedly; `None` if it is still running.
@@ -139,36 +135,62 @@ impl Drop for ScratchMember {
     }
 }
 
-/// A port on loopback that is bound, but not listened on. Linux does not choose such a port for other sockets, but lets
-/// the server listen on it, because both set `SO_REUSEADDR`.
+/// A new directory with mode 0700; removed when dropped.
 #[derive(Debug)]
-struct ReservedPort {
-    number: u16,
-    _socket: TcpSocket,
+struct SocketDir(PathBuf);
+
+impl SocketDir {
+    fn create() -> Result<SocketDir, HostError> {
+        let created = mkdtemp(SOCKET_DIR_TEMPLATE).map_err(std::io::Error::from);
+        created
+            .map(SocketDir)
+            .map_err(file_error("create", SOCKET_DIR_TEMPLATE))
+    }
+
+    fn client(&self) -> PathBuf {
+        self.0.join("client.sock")
+    }
+
+    fn peer(&self) -> PathBuf {
+        self.0.join("peer.sock")
+    }
 }
 
-impl ReservedPort {
-    fn new() -> std::io::Result<ReservedPort> {
-        let socket = TcpSocket::new_v4()?;
-        socket.set_reuseaddr(true)?;
-        socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
-        Ok(ReservedPort {
-            number: socket.local_addr()?.port(),
-            _socket: socket,
-        })
+impl Drop for SocketDir {
+    fn drop(&mut self) {
+        // The directory has no data, so it does no harm if it stays.
+        let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
+    use crate::backup::drill::wait_for_leadership;
+    use crate::host::tcp_sockets::{self, TcpState};
 
     #[test]
-    fn reserved_port_is_taken_for_others_but_free_for_the_server() {
-        let port = ReservedPort::new().expect("a port");
-        let address = (Ipv4Addr::LOCALHOST, port.number);
-        let other = TcpSocket::new_v4().expect("a socket");
-        assert!(other.bind(address.into()).is_err());
-        std::net::TcpListener::bind(address).expect("a listener with SO_REUSEADDR");
+    fn only_the_owner_can_reach_the_server() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let options = ScratchOptions {
+            tool: &crate::host::server_tool::tests::built(),
+            data_dir: &dir.path().join("data"),
+            name: "scratch",
+            log: &dir.path().join("log"),
+        };
+        let mut member = ScratchMember::start(&options).expect("a server");
+        wait_for_leadership(&mut member, Duration::from_secs(120)).expect("it serves");
+
+        let listeners = tcp_sockets::of_process(member.process.id(), TcpState::Listening);
+        assert_eq!(listeners.expect("readable").len(), 0);
+        let sockets = member.sockets.0.clone();
+        assert_eq!(
+            sockets.metadata().expect("a directory").permissions().mode() & 0o777,
+            0o700
+        );
+        assert!(member.stop());
+        assert!(!sockets.exists());
     }
 }

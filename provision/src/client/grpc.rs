@@ -1,5 +1,6 @@
 //! Blocking versions of the gRPC calls for maintenance.
 
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -36,7 +37,8 @@ pub(crate) struct MemberClient {
     runtime: tokio::runtime::Runtime,
     channel: Channel,
     maintenance: MaintenanceClient<Channel>,
-    address: MemberAddress,
+    /// `None` for a Unix socket.
+    address: Option<MemberAddress>,
     url: String,
     /// Timeout for read-only calls.
     read_timeout: Duration,
@@ -211,7 +213,32 @@ impl MemberClient {
         timeouts: impl Into<Timeouts>,
     ) -> Result<MemberClient, MemberError> {
         let timeouts = timeouts.into();
-        let url = address.to_string();
+        // A member closes the connection when its CA is replaced, and the next one needs the new files.
+        let first = address.client_config()?;
+        let reloaded = address.clone();
+        let connector = Connector::reloading(
+            move || reloaded.client_config().unwrap_or_else(|_| first.clone()),
+            timeouts.total,
+        )
+        .with_tcp_timeout(timeouts.accept);
+        let connect = async |endpoint: Endpoint| endpoint.connect_with_connector(connector).await;
+        MemberClient::open(address.to_string(), Some(address), connect)
+    }
+
+    /// Connects to a member at a Unix socket, without TLS.
+    ///
+    /// # Errors
+    /// When the member does not respond.
+    pub(crate) fn connect_to_socket(path: &Path, timeout: Duration) -> Result<MemberClient, MemberError> {
+        let connect = async |endpoint: Endpoint| endpoint.connect_timeout(timeout).connect().await;
+        MemberClient::open(format!("unix://{}", path.display()), None, connect)
+    }
+
+    fn open(
+        url: String,
+        address: Option<&MemberAddress>,
+        connect: impl AsyncFnOnce(Endpoint) -> Result<Channel, tonic::transport::Error>,
+    ) -> Result<MemberClient, MemberError> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -222,22 +249,12 @@ impl MemberClient {
             reason: Reason::of(&error),
         };
         let endpoint = Endpoint::from_shared(url.clone()).map_err(unreachable)?;
-        // A member closes the connection when its CA is replaced, and the next one needs the new files.
-        let first = address.client_config()?;
-        let reloaded = address.clone();
-        let connector = Connector::reloading(
-            move || reloaded.client_config().unwrap_or_else(|_| first.clone()),
-            timeouts.total,
-        )
-        .with_tcp_timeout(timeouts.accept);
-        let channel = runtime
-            .block_on(endpoint.connect_with_connector(connector))
-            .map_err(unreachable)?;
+        let channel = runtime.block_on(connect(endpoint)).map_err(unreachable)?;
         Ok(MemberClient {
             runtime,
             maintenance: MaintenanceClient::new(channel.clone()),
             channel,
-            address: address.clone(),
+            address: address.cloned(),
             url,
             read_timeout: READ_TIMEOUT,
         })
@@ -344,7 +361,7 @@ impl MemberClient {
     fn explained(&self, status: tonic::Status) -> tonic::Status {
         let is_closed =
             std::error::Error::source(&status).is_some_and(|cause| Reason::of(cause) == Reason::Unresponsive);
-        if is_closed && let Some(reason) = health::divergence(&self.address) {
+        if is_closed && let Some(reason) = self.address.as_ref().and_then(health::divergence) {
             return tonic::Status::unavailable(reason);
         }
         status

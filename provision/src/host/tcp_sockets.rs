@@ -1,7 +1,8 @@
 //! The kernel's tables of TCP sockets, `/proc/net/tcp` and `/proc/net/tcp6`.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The values of the column `st`.
 #[derive(Clone, Copy)]
@@ -12,6 +13,7 @@ pub(crate) enum TcpState {
 
 pub(crate) struct TcpSocket {
     pub(crate) local: SocketAddr,
+    pub(crate) remote: SocketAddr,
     pub(crate) inode: u64,
 }
 
@@ -24,6 +26,17 @@ pub(crate) fn read(proc: &Path, state: TcpState) -> Option<Vec<TcpSocket>> {
     Some(rows.filter_map(|row| parse_row(row, state)).collect())
 }
 
+/// The sockets of one process in a state.
+pub(crate) fn of_process(pid: u32, state: TcpState) -> std::io::Result<Vec<TcpSocket>> {
+    let dir = PathBuf::from(format!("/proc/{pid}"));
+    // The process may close a file at any time.
+    let files = std::fs::read_dir(dir.join("fd"))?.flatten();
+    let open: BTreeSet<PathBuf> = files.flat_map(|file| std::fs::read_link(file.path())).collect();
+    let mut sockets = read(&dir, state).ok_or_else(|| std::io::Error::other("net/tcp cannot be read"))?;
+    sockets.retain(|socket| open.contains(Path::new(&format!("socket:[{}]", socket.inode))));
+    Ok(sockets)
+}
+
 /// Returns `None` for the header, and for a socket in another state.
 fn parse_row(row: &str, state: TcpState) -> Option<TcpSocket> {
     let fields: Vec<&str> = row.split_whitespace().collect();
@@ -32,6 +45,7 @@ fn parse_row(row: &str, state: TcpState) -> Option<TcpSocket> {
     }
     Some(TcpSocket {
         local: parse_address(fields.get(1)?)?,
+        remote: parse_address(fields.get(2)?)?,
         inode: fields.get(9)?.parse().ok()?,
     })
 }
