@@ -92,6 +92,7 @@ pub(super) fn discover(
         let dirs = std::iter::once(&spec.data_dir).chain(&spec.wal_dir);
         inheritance
             .check_data_at_boot(&Vec::from_iter(dirs.map(|dir| dir.as_path())))
+            .and_then(|()| inheritance.check_network())
             .map_err(|error| error.context(REFUSAL))?;
     }
     let endpoint = MemberAddress::with_files(&spec, spec.local_client(), login.tls.as_ref());

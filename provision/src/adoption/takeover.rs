@@ -19,6 +19,7 @@ use crate::client::{MemberAddress, MemberClient, health};
 use crate::clock;
 use crate::command::confirm::{finish_plan_only, prompt_yes_no};
 use crate::command::{CommandError, Hint, rerun, shell_command};
+use crate::config::{Spec, exposure};
 use crate::existing_etcd::{
     AdoptionRecord, ConfigManager, FileToCopy, Inheritance, Supervisor, detect_config_managers, ownership,
     write_private_file,
@@ -218,6 +219,9 @@ fn finish(global: &GlobalArguments, record: &AdoptionRecord, output: &Output) ->
         changed: true,
         member_id: status.member_id,
     });
+    if let Some(advice) = how_to_secure(&spec, client.has_authentication()) {
+        output.log(StepStatus::Warning, PHASE, &advice, json!({}));
+    }
     output.line(&format!(
         "Member {} of cluster {} runs holdfast on the data in {}. Keep that directory when you remove etcd's package: purging the package would delete it. Next: provision status",
         status.member_id, status.cluster_id, spec.data_dir
@@ -225,8 +229,27 @@ fn finish(global: &GlobalArguments, record: &AdoptionRecord, output: &Output) ->
     Ok(Exit::Done)
 }
 
+/// `None` if the store is as closed as a new one.
+fn how_to_secure(spec: &Spec, has_authentication: Option<bool>) -> Option<String> {
+    let open =
+        "as with etcd, a connection needs no certificate. To secure the store, remove listen.accept_unauthenticated";
+    if !spec.tls.is_on() {
+        Some(format!("{open}, {}", exposure::TO_CLOSE))
+    } else if spec.listen.accepts_unauthenticated {
+        Some(format!(
+            "{open} and tls.plain, use only https URLs, and set tls.client_auth = true"
+        ))
+    } else if has_authentication == Some(true) {
+        None
+    } else {
+        let advice = "as with etcd, every certificate of the CA has all keys. To secure the store, remove tls.require_users, and \
+                      name your applications in [[clients]]";
+        Some(advice.to_owned())
+    }
+}
+
 /// Records in kubeadm's configuration that etcd is no longer a static pod. Returns whether that has changed it.
-fn update_kubeadm(record: &AdoptionRecord, spec: &crate::config::Spec, output: &Output) -> Result<bool, CommandError> {
+fn update_kubeadm(record: &AdoptionRecord, spec: &Spec, output: &Output) -> Result<bool, CommandError> {
     if record.keeper != Supervisor::StaticPod {
         return Ok(false);
     }

@@ -3,6 +3,7 @@
 //! The lists name the directives that need no mention, so that an unknown one is reported.
 
 use super::inheritance::is_dependency;
+use super::network_filter::is_filter;
 use crate::host::Directive;
 
 /// The stand-in has `Before=`. The others make up the process, whose settings become provision.toml.
@@ -33,6 +34,8 @@ const SECRETS: [&str; 2] = ["SetCredential", "StandardInput"];
 const BEFORE_START: [&str; 2] = ["ExecCondition", "ExecStartPre"];
 const STORAGE_PROGRAMS: &str = "mount systemd-mount cryptsetup systemd-cryptsetup cryptdisks_start clevis losetup mdadm \
     vgchange lvchange zpool zfs drbdadm iscsiadm nvme rbd";
+const FIREWALL_PROGRAMS: &str = "iptables ip6tables iptables-restore ip6tables-restore iptables-nft iptables-legacy nft ipset \
+    ufw firewall-cmd";
 /// Programs that attach no storage.
 const PLAIN_PROGRAMS: &str = "mkdir chown chgrp chmod install touch rm test mountpoint sleep echo true";
 
@@ -64,13 +67,13 @@ pub(super) fn in_effect(directives: Vec<Directive>) -> Vec<Directive> {
     kept
 }
 
-/// The directives to name, as they are written. Dependencies are not among them.
+/// The directives to name, as they are written. Dependencies and network filters are not among them.
 pub(super) fn with_effect(directives: &[Directive]) -> Vec<String> {
     let needs_mention = |Directive { key, value, .. }: &&Directive| {
         let is_listed = [CARRIED_OVER, SUPERVISION, SANDBOX]
             .iter()
             .any(|list| has_word(list, key));
-        !is_listed && !is_dependency(key) && !DEFAULTS.contains(&(key, value))
+        !is_listed && !is_dependency(key) && !is_filter(key) && !DEFAULTS.contains(&(key, value))
     };
     directives.iter().filter(needs_mention).map(describe).collect()
 }
@@ -86,6 +89,19 @@ pub(super) fn storage_command(directives: &[Directive]) -> Option<String> {
         |directive: &&Directive| BEFORE_START.contains(&directive.key.as_str()) || directive.key == "ExecStart";
     let attaches = |directive: &&Directive| programs(&directive.value).any(|name| has_word(STORAGE_PROGRAMS, name));
     directives.iter().filter(starts).find(attaches).map(describe)
+}
+
+/// The first directive that restricts who reaches etcd, and that the member cannot inherit: a network namespace, or a
+/// command that sets up a firewall at each start.
+pub(super) fn network_restriction(directives: &[Directive]) -> Option<String> {
+    let is_off = |value: &str| has_word("0 no n false f off", &value.to_lowercase());
+    let private = directives.iter().rfind(|directive| directive.key == "PrivateNetwork");
+    let restricts = |Directive { key, value, .. }: &&Directive| {
+        let starts = BEFORE_START.contains(&key.as_str()) || key == "ExecStart" || key == "ExecStartPost";
+        key == "NetworkNamespacePath" || starts && programs(value).any(|name| has_word(FIREWALL_PROGRAMS, name))
+    };
+    let private = private.filter(|directive| !is_off(&directive.value));
+    private.or_else(|| directives.iter().find(restricts)).map(describe)
 }
 
 /// The first command before etcd's start that could attach storage, such as a script.
@@ -141,7 +157,6 @@ mod tests {
         for line in [
             "ExecStartPre=/bin/prepare a b",
             "ExecStopPost=/bin/alert",
-            "IPAddressAllow=10.0.0.0/8",
             "ConditionPathExists=/data",
             "MemoryMax=1G",
             "LimitNOFILE=40000",
@@ -164,6 +179,25 @@ mod tests {
             "[Unit] / ConditionHost=a / AssertHost=b / ConditionPathExists=",
             &["AssertHost=b"],
         );
+    }
+
+    #[test]
+    fn network_namespaces_and_firewall_commands_are_found() {
+        for (lines, is_found) in [
+            ("PrivateNetwork=true", true),
+            ("PrivateNetwork=true / PrivateNetwork=No", false),
+            ("NetworkNamespacePath=/run/netns/db", true),
+            (
+                "ExecStartPre=+/sbin/iptables -A INPUT -p tcp --dport 2379 -j DROP",
+                true,
+            ),
+            ("ExecStartPost=/bin/sh -c 'sleep 1; nft -f /etc/etcd.nft'", true),
+            ("ExecStopPost=/sbin/iptables -F etcd", false),
+            ("IPAddressDeny=any", false),
+        ] {
+            let found = network_restriction(&unit(&format!("[Service] / {lines}")));
+            assert_eq!(found.is_some(), is_found, "{lines}");
+        }
     }
 
     #[test]

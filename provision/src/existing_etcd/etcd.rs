@@ -180,15 +180,13 @@ impl Supervisor {
         }
     }
 
-    /// Gives a member that release 0.4.0 or earlier has adopted the dependencies of etcd's unit, and returns them. They
-    /// take effect with [`Supervisor::protect_member`].
-    pub(crate) fn add_missing_inheritance(&self) -> Result<Option<Inheritance>, HostError> {
-        let Some(unit) = self.unit_to_inherit_from() else {
-            return Ok(None);
-        };
-        let inheritance = Inheritance::read(unit)?.for_running_member()?;
-        inheritance.install()?;
-        Ok(Some(inheritance))
+    /// Gives a member that release 0.5.0 or earlier has adopted what it has not inherited from etcd's unit, and returns
+    /// warnings. The drop-ins take effect with [`Supervisor::protect_member`].
+    pub(crate) fn add_missing_inheritance(&self) -> Result<Vec<String>, HostError> {
+        match self.unit_to_inherit_from() {
+            Some(unit) => Inheritance::read(unit)?.install_missing(),
+            None => Ok(Vec::new()),
+        }
     }
 
     /// etcd's unit, if the member has yet to inherit from it.

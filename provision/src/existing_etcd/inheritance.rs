@@ -8,6 +8,7 @@ use std::path::Path;
 
 use provision_base::subprocess::Subprocess;
 
+use super::network_filter::{FILTER_FILE, NetworkFilter};
 use super::stand_in::HEADER;
 use super::{dropped, unit_files};
 use crate::command::{CommandError, Hint};
@@ -45,6 +46,7 @@ pub(crate) struct Inheritance {
     dependencies: BTreeMap<String, BTreeSet<String>>,
     /// The dependencies that the member does not get, each with the reason.
     omitted: Vec<String>,
+    filter: NetworkFilter,
 }
 
 impl Inheritance {
@@ -56,6 +58,7 @@ impl Inheritance {
         let after = unit_names(&systemd::unit_property(unit, "After")?);
         let mut inheritance = Inheritance::new(unit, &names, directives, after);
         inheritance.omit_cycles(&read_order(inheritance.values("After"))?);
+        inheritance.filter.add_slices(unit, &inheritance.directives)?;
         Ok(inheritance)
     }
 
@@ -85,6 +88,7 @@ impl Inheritance {
         }
         Inheritance {
             unit: unit.to_owned(),
+            filter: NetworkFilter::of_unit(&directives),
             directives,
             dependencies,
             omitted,
@@ -118,8 +122,24 @@ impl Inheritance {
         self.omitted.extend(cyclic.iter().map(describe));
     }
 
+    /// Gives a member that an earlier release has adopted the drop-ins that it lacks. Returns warnings.
+    pub(super) fn install_missing(mut self) -> Result<Vec<String>, HostError> {
+        let mut warnings = Vec::new();
+        if !Path::new(FILTER_FILE).exists() {
+            warnings.extend(self.filter.adapt_to_running_member()?);
+            warnings.extend(self.check_network().err().map(|error| error.cause().to_string()));
+            self.install_filter()?;
+        }
+        if !Inheritance::has_dependencies() {
+            let adapted = self.for_running_member()?;
+            adapted.install_dependencies()?;
+            warnings.extend(adapted.warning());
+        }
+        Ok(warnings)
+    }
+
     /// Adapts the dependencies for a member that release 0.4.0 or earlier has adopted, and that runs without them.
-    pub(super) fn for_running_member(mut self) -> Result<Inheritance, HostError> {
+    fn for_running_member(mut self) -> Result<Inheritance, HostError> {
         let paths = self.dependencies.remove(MOUNTS).unwrap_or_default();
         for (name, _) in mounts_above(paths.iter().map(Path::new))? {
             for key in ["Requires", "After"] {
@@ -172,6 +192,21 @@ impl Inheritance {
         })
     }
 
+    /// Fails if etcd's unit restricts who reaches it in a way that the member cannot inherit.
+    pub(crate) fn check_network(&self) -> Result<(), CommandError> {
+        let Some(directive) = dropped::network_restriction(&self.directives) else {
+            return Ok(());
+        };
+        let cause = format!(
+            "other hosts could reach the store: {SERVER_UNIT} does not get {directive} of {}",
+            self.unit
+        );
+        Err(CommandError::refused(cause).hint(Hint::text(format!(
+            "replace that directive by IPAddressDeny= and IPAddressAllow=, or by a unit for the firewall that {} has in Requires= and After=. Run systemctl daemon-reload, restart etcd, then run this again",
+            self.unit
+        ))))
+    }
+
     /// `mount_point` is that of a file system of the data that systemd could not mount.
     fn boot_problem(&self, mount_point: Option<&str>) -> Option<String> {
         let lost = |directive| {
@@ -203,8 +238,11 @@ impl Inheritance {
 
     /// The step for the plan, if there is anything to inherit.
     pub(crate) fn step(&self) -> Option<String> {
-        let lines = self.lines().join("; ");
-        (!lines.is_empty()).then(|| format!("give {SERVER_UNIT} the dependencies of {}: {lines}", self.unit))
+        let parts = [("dependencies", self.lines()), ("network filter", self.filter.lines())];
+        let parts = parts.iter().filter(|(_, lines)| !lines.is_empty());
+        let parts =
+            Vec::from_iter(parts.map(|(what, lines)| format!("the {what} of {}: {}", self.unit, lines.join("; "))));
+        (!parts.is_empty()).then(|| format!("give {SERVER_UNIT} {}", parts.join(", and ")))
     }
 
     /// Names the directives that have an effect, and that the member does not get.
@@ -220,31 +258,50 @@ impl Inheritance {
         })
     }
 
-    /// The drop-in takes effect at systemd's next reload.
+    /// The drop-ins take effect at systemd's next reload.
     pub(crate) fn install(&self) -> Result<(), HostError> {
-        let path = Path::new(DROP_IN_FILE);
-        std::fs::create_dir_all(parent_dir(path)).map_err(file_error("create the directory of", DROP_IN_FILE))?;
+        self.install_filter()?;
+        self.install_dependencies()
+    }
+
+    fn install_dependencies(&self) -> Result<(), HostError> {
+        self.write(DROP_IN_FILE, "dependencies", "Unit", &self.lines())
+    }
+
+    fn install_filter(&self) -> Result<(), HostError> {
+        self.write(FILTER_FILE, "network filter", "Service", &self.filter.lines())
+    }
+
+    fn write(&self, file: &str, what: &str, section: &str, lines: &[String]) -> Result<(), HostError> {
+        let path = Path::new(file);
+        std::fs::create_dir_all(parent_dir(path)).map_err(file_error("create the directory of", file))?;
         sync_parent(parent_dir(path))?;
         let text = format!(
-            "{HEADER}# The dependencies of {}. You may edit this file; provision apply leaves it alone.\n[Unit]\n{}\n",
+            "{HEADER}# The {what} of {}. You may edit this file; provision apply leaves it alone.\n[{section}]\n{}\n",
             self.unit,
-            self.lines().join("\n")
+            lines.join("\n")
         );
         replace_file(path, text.as_bytes(), Ownership::current_user(0o644))
     }
 
-    pub(super) fn is_installed() -> bool {
+    pub(super) fn has_dependencies() -> bool {
         Path::new(DROP_IN_FILE).exists()
     }
 
+    pub(super) fn is_installed() -> bool {
+        Inheritance::has_dependencies() && Path::new(FILTER_FILE).exists()
+    }
+
     pub(crate) fn remove() -> Result<(), HostError> {
-        if !Inheritance::is_installed() {
+        let paths = [DROP_IN_FILE, FILTER_FILE].map(Path::new);
+        if !paths.iter().any(|path| path.exists()) {
             return Ok(());
         }
-        let path = Path::new(DROP_IN_FILE);
-        remove_if_present(path)?;
+        for path in paths {
+            remove_if_present(path)?;
+        }
         // Removal fails if the directory contains other drop-ins, so the error is ignored.
-        let _ = std::fs::remove_dir(parent_dir(path));
+        let _ = std::fs::remove_dir(parent_dir(paths[0]));
         systemd::reload()
     }
 }

@@ -10,7 +10,7 @@ use crate::client::PeerMember;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{
     self, ByteSize, CLIENT_HTTP_URLS, ClusterToken, FlagUnit, HttpUrl, LOG_OUTPUTS, MemberId, QUOTA_MIN, REQUEST_MAX,
-    SERVER_FLAGS, Spec, is_unreserved_flag, log_files, setting_of_flag,
+    SERVER_FLAGS, Spec, exposure, is_unreserved_flag, log_files, setting_of_flag,
 };
 use crate::host::EffectiveSettings;
 
@@ -20,6 +20,7 @@ mod effective;
 pub(crate) mod etcd;
 mod inheritance;
 mod nested_data;
+mod network_filter;
 mod next_start;
 pub(crate) mod ownership;
 mod record;
@@ -68,6 +69,13 @@ pub(crate) struct Derived {
     pub(crate) spec: Spec,
     /// The flags that could not keep their values.
     pub(crate) changes: Vec<String>,
+}
+
+/// Whether any listener of a derived configuration needs no certificate.
+#[derive(Clone, Copy, PartialEq)]
+enum Listeners {
+    Closed,
+    Open,
 }
 
 impl Settings {
@@ -177,6 +185,20 @@ impl Settings {
                 ),
             );
         }
+        let closed = self.derive(own, members, size, Listeners::Closed)?;
+        if exposure::open_listener(&closed.spec).is_none() {
+            return Ok(closed);
+        }
+        self.derive(own, members, size, Listeners::Open)
+    }
+
+    fn derive(
+        &self,
+        own: &PeerMember,
+        members: &[PeerMember],
+        size: ByteSize,
+        listeners: Listeners,
+    ) -> Result<Derived, CommandError> {
         let mut table = TomlBuilder::default();
         table.add_flag("name", text(&own.name));
         self.add_dirs(&mut table)?;
@@ -189,6 +211,13 @@ impl Settings {
                 "initial-advertise-peer-urls",
                 list(advertised.iter().map(String::as_str)),
             );
+        }
+        if listeners == Listeners::Open {
+            table.add_comment(
+                "listen",
+                "As etcd did, the member accepts connections without a certificate.",
+            );
+            table.add("listen", "accept_unauthenticated", true);
         }
         self.add_tls(members, &mut table)?;
         self.add_limits(size, &mut table)?;
@@ -399,11 +428,19 @@ impl TomlBuilder {
     }
 
     fn add(&mut self, section: &'static str, key: &str, value: impl std::fmt::Display) {
+        self.add_line(section, &format!("{key} = {value}"));
+    }
+
+    fn add_comment(&mut self, section: &'static str, comment: &str) {
+        self.add_line(section, &format!("# {comment}"));
+    }
+
+    fn add_line(&mut self, section: &'static str, line: &str) {
         if self.section != section {
             self.section = section;
             self.text.push_str(&format!("\n[{section}]\n"));
         }
-        self.text.push_str(&format!("{key} = {value}\n"));
+        self.text.push_str(&format!("{line}\n"));
     }
 }
 

@@ -104,7 +104,7 @@ pub(super) fn replace_etcd(unit: &str) -> Result<(), HostError> {
     // The command comes first, so that etcd never starts with a part of its settings after a power failure.
     write(dir.join(COMMAND_FILE), COMMAND)?;
     let link = dir.join(DEPENDENCIES_LINK);
-    if Inheritance::is_installed() && !link.is_symlink() {
+    if Inheritance::has_dependencies() && !link.is_symlink() {
         std::os::unix::fs::symlink(inheritance::DROP_IN_FILE, &link).map_err(file_error("create", link.display()))?;
     }
     write(Path::new(DIR).join(unit), &text)?;

@@ -11,7 +11,7 @@ use super::{Settings, effective_settings};
 use crate::client::PeerMember;
 use crate::client::test_server::rendered_env;
 use crate::command::CommandError;
-use crate::config::{self, ByteSize, Compaction, MemberId, Spec};
+use crate::config::{self, ByteSize, Compaction, MemberId, Spec, exposure};
 use crate::host::{EtcdProcess, server_tool_built};
 
 /// The size of the database.
@@ -92,6 +92,37 @@ fn etcd_settings_convert_to_golden_configurations() {
         golden::check_file(&case.join("provision.toml"), &config);
         let spec = config::parse(&config, None).unwrap_or_else(|errors| panic!("{name}: {errors:?}"));
         assert_eq!(spec.data_dir.as_path(), settings.data_dir(), "{name}");
+    }
+}
+
+#[test]
+fn derived_settings_keep_etcds_access_and_can_be_applied() {
+    let pair = "--cert-file=/pki/a.crt --key-file=/pki/a.key";
+    let https =
+        format!("{pair} --listen-client-urls=https://10.0.0.1:2379 --advertise-client-urls=https://10.0.0.1:2379");
+    let peers = "--listen-peer-urls=https://10.0.0.1:2380 --peer-cert-file=/pki/a.crt --peer-key-file=/pki/a.key \
+                 --peer-trusted-ca-file=/pki/ca.crt";
+    let mutual = "--trusted-ca-file=/pki/ca.crt --client-cert-auth";
+    for (arguments, is_open) in [
+        ("--name=a".to_owned(), true),
+        (format!("{https} {peers}"), true),
+        (format!("{https} {mutual}"), true),
+        (
+            format!("{https} {mutual} {peers} --listen-client-http-urls=http://127.0.0.1:2382"),
+            true,
+        ),
+        // Clients and members share one CA.
+        (format!("{https} {mutual} {peers}"), false),
+    ] {
+        let spec = spec_of(&Vec::from_iter(arguments.split(' ')), &[]);
+        assert_eq!(spec.listen.accepts_unauthenticated, is_open, "{arguments}");
+        assert!(!spec.requires_users(), "{arguments}");
+        let wanted = exposure::Wanted {
+            spec: &spec,
+            clients: &[],
+            sets_tls_mode: true,
+        };
+        exposure::check(&wanted, None).expect(&arguments);
     }
 }
 

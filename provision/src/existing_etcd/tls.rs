@@ -170,6 +170,7 @@ impl Settings {
         let mut peer_urls = self.urls("listen-peer-urls", "http://localhost:2380");
         peer_urls.extend(members.iter().flat_map(|member| member.peer_urls.clone()));
         if !self.has_client_tls() && !client_urls.iter().chain(&peer_urls).any(|url| is_secure(url)) {
+            table.add("tls", "mode", text("off"));
             return Ok(());
         }
         if self.logins()?.is_empty() {
@@ -187,6 +188,11 @@ impl Settings {
         if requires_cert && !cn_is_user {
             table.add("tls", "names_users", false);
         }
+        table.add_comment(
+            "tls",
+            "Authentication stays as it was under etcd: provision does not enable it.",
+        );
+        table.add("tls", "require_users", false);
         let plain: Vec<&str> = [("client", &client_urls), ("peer", &peer_urls)]
             .iter()
             .filter(|(_, urls)| !urls.iter().all(|url| is_secure(url)))

@@ -52,9 +52,9 @@ pub(crate) fn execute(
             FinalStep::FinishFirstBoot => first_boot_state::mark_done("an operator")?,
             FinalStep::ProtectAdoptedMember => {
                 if let Some(adoption) = AdoptionRecord::completed()? {
-                    let inheritance = adoption.keeper.add_missing_inheritance()?;
+                    let warnings = adoption.keeper.add_missing_inheritance()?;
                     adoption.keeper.protect_member(spec.data_dir.as_path())?;
-                    if let Some(warning) = inheritance.and_then(|inheritance| inheritance.warning()) {
+                    for warning in warnings {
                         output.log(StepStatus::Warning, "adopt", &warning, json!({}));
                     }
                 }
