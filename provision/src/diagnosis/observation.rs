@@ -29,6 +29,9 @@ use crate::setup::observe::unit_overrides::Override;
 /// because the rules choose the exit code and the remedy.
 pub(crate) type Observed<T> = Result<T, String>;
 
+/// Stands for any prefix after [`Observation::without_prefixes`].
+const HIDDEN_PREFIX: &str = "(hidden)";
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Observation {
@@ -422,6 +425,34 @@ impl Observation {
     /// A later release may report a condition that this one lacks. The rest of its report is still useful.
     pub(crate) fn if_understood<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Observation>, D::Error> {
         Ok(serde_json::from_value(serde_json::Value::deserialize(deserializer)?).ok())
+    }
+
+    /// The report for a place that anybody can read. Neither it nor its findings name a key prefix.
+    pub(crate) fn without_prefixes(mut self) -> Observation {
+        let mut refusals = Vec::from_iter(&mut self.refusals);
+        let mut prefixes = Vec::new();
+        let probes = self
+            .peers
+            .iter_mut()
+            .flat_map(|peer| &mut peer.probe)
+            .chain(&mut self.probe);
+        for Response { conditions, .. } in probes.flat_map(|probe| &mut probe.client) {
+            refusals.extend(&mut conditions.refusals);
+            prefixes.extend(conditions.filling.iter_mut().map(|filling| &mut filling.prefix));
+            prefixes.extend(conditions.budgets.iter_mut().map(|budget| &mut budget.prefix));
+        }
+        for refusal in refusals {
+            match refusal {
+                WriteRefusal::Guard { prefix } | WriteRefusal::Budget { prefix } => prefixes.push(prefix),
+                WriteRefusal::NoSpace => {}
+            }
+        }
+
+        // The empty prefix stands for all keys.
+        for prefix in prefixes.into_iter().filter(|prefix| !prefix.is_empty()) {
+            HIDDEN_PREFIX.clone_into(prefix);
+        }
+        self
     }
 
     /// The response of the host's own member.

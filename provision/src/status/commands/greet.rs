@@ -1,5 +1,6 @@
 //! `provision greet`: prints the member's state and the commands that help in that state. Images run it at login.
 
+use std::convert::identity;
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -7,7 +8,7 @@ use clap::Args;
 
 use crate::command::CommandError;
 use crate::config::{ByteSize, Cluster};
-use crate::diagnosis::{Finding, Observer, Scope};
+use crate::diagnosis::{Finding, Observation, Observer, Scope};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{ConfigUnreadable, WhenMissing, configuration};
@@ -61,7 +62,7 @@ pub(crate) struct GreetArguments {
 pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
     let Greeting {
         state, usage, hints, ..
-    } = find(global);
+    } = find(global, identity);
     let state = match usage {
         Some(usage) => format!("{state}, {usage}."),
         None => state,
@@ -86,7 +87,7 @@ pub(super) fn summary(global: &GlobalArguments) -> Vec<String> {
         usage,
         hints,
         warnings,
-    } = find(global);
+    } = find(global, Observation::without_prefixes);
     let next = hints.first().filter(|_| usage.is_none());
     let next = next.map(|(command, purpose)| format!("Log in with SSH, and run: {command}  # {purpose}"));
     let warnings = warnings.iter().map(|warning| format!("{:<10} {warning}", "Warning"));
@@ -97,7 +98,8 @@ pub(super) fn summary(global: &GlobalArguments) -> Vec<String> {
         .collect()
 }
 
-fn find(global: &GlobalArguments) -> Greeting {
+/// `redact` removes what the reader may not see.
+fn find(global: &GlobalArguments, redact: fn(Observation) -> Observation) -> Greeting {
     let is_first_boot = first_boot_state::is_pending();
     match configuration(global, WhenMissing::Refuse) {
         Ok(configuration) if configuration.spec.cluster == Cluster::Unset => unconfigured(is_first_boot),
@@ -106,7 +108,7 @@ fn find(global: &GlobalArguments) -> Greeting {
         }
         Ok(configuration) => {
             let spec = &configuration.spec;
-            let observation = Observer::new(spec).observe(Scope::Basic);
+            let observation = redact(Observer::new(spec).observe(Scope::Basic));
             if is_first_boot && observation.member.is_none() {
                 return greeting("this host is not a member yet.", &[FIRST_BOOT_LOG, STATUS, FIRST_BOOT]);
             }

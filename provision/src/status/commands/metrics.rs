@@ -4,6 +4,7 @@ use std::path::Path;
 
 use clap::Args;
 
+use crate::client::{MemberAddress, MemberClient};
 use crate::command::CommandError;
 use crate::config::AbsolutePath;
 use crate::diagnosis::{Observer, Scope};
@@ -12,7 +13,7 @@ use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration};
 use crate::host::{Ownership, replace_file};
 use crate::output::Output;
-use crate::status::metrics::{CollectedMetrics, MetricSources, ObservedState, collect};
+use crate::status::metrics::{CollectedMetrics, MetricSources, ObservedState, collect, may_name_prefixes};
 use crate::status::render::HostStatus;
 use crate::status::results::{PrintedMetrics, SavedMetrics};
 use crate::{checks, clock, paths};
@@ -36,7 +37,16 @@ pub(crate) fn run(
         preflight: Path::new(paths::PREFLIGHT_DIR),
         now: clock::unix_seconds(),
     };
-    let status = HostStatus::new(&spec, Observer::new(&spec).observe(Scope::Host(global)));
+    let mut observation = Observer::new(&spec).observe(Scope::Host(global));
+    let has_authentication = || {
+        MemberClient::connect(&MemberAddress::local(&spec))
+            .ok()?
+            .has_authentication()
+    };
+    if !may_name_prefixes(&spec, has_authentication) {
+        observation = observation.without_prefixes();
+    }
+    let status = HostStatus::new(&spec, observation);
     let observed = ObservedState {
         observation: status.observation().clone(),
         findings: status.diagnosis.findings,

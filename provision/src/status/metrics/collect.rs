@@ -1,6 +1,6 @@
 //! Turns the host's report into metrics, and adds the records of the jobs that the diagnosis does not read.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::exposition::MetricsPage;
@@ -53,6 +53,17 @@ pub(crate) struct CollectedMetrics {
 pub(crate) struct CollectorError {
     pub(crate) part: &'static str,
     pub(crate) why: String,
+}
+
+/// Node exporter answers anybody, so the metrics name key prefixes only if the operator has chosen a store that does so
+/// too, or has allowed it for the server's metrics. `has_authentication` asks the member.
+pub(crate) fn may_name_prefixes(spec: &Spec, has_authentication: impl FnOnce() -> Option<bool>) -> bool {
+    let is_allowed = spec
+        .flags
+        .get("metrics-key-prefixes")
+        .is_some_and(|value| value == "true");
+    let is_opened = spec.listen.accepts_unauthenticated && !spec.open_client_listeners().is_empty();
+    is_allowed || is_opened && has_authentication() == Some(false)
 }
 
 /// Collects all metrics of the host.
@@ -302,25 +313,33 @@ fn repair(observation: &Observation, page: &mut MetricsPage) {
     }
 }
 
+/// Hidden prefixes share their label. It gets the sum of their growth, and otherwise the worst value.
 fn prefixes(conditions: &Conditions, page: &mut MetricsPage) {
+    let mut growth: BTreeMap<_, (u64, Option<u64>)> = BTreeMap::new();
     for filling in &conditions.filling {
-        let labels = [
-            ("prefix", &*filling.prefix),
-            ("cause", if filling.is_history { "history" } else { "keys" }),
-        ];
-        page.set_labelled(
-            "holdfast_filling_prefix_bytes_per_hour",
-            &labels,
-            filling.bytes_per_hour as f64,
-        );
-        if let Some(seconds) = filling.seconds_left {
-            let seconds = seconds.max(u64::from(!filling.is_refused));
+        let cause = if filling.is_history { "history" } else { "keys" };
+        let (bytes_per_hour, seconds_left) = growth.entry((&*filling.prefix, cause)).or_default();
+        *bytes_per_hour += filling.bytes_per_hour;
+        let left = filling
+            .seconds_left
+            .map(|seconds| seconds.max(u64::from(!filling.is_refused)));
+        *seconds_left = seconds_left.iter().copied().chain(left).min();
+    }
+    for ((prefix, cause), (bytes_per_hour, seconds_left)) in growth {
+        let labels = [("prefix", prefix), ("cause", cause)];
+        page.set_labelled("holdfast_filling_prefix_bytes_per_hour", &labels, bytes_per_hour as f64);
+        if let Some(seconds) = seconds_left {
             page.set_labelled("holdfast_filling_prefix_seconds_left", &labels, seconds as f64);
         }
     }
+
+    let mut ratios: BTreeMap<&str, f64> = BTreeMap::new();
     for usage in &conditions.budgets {
-        let ratio = usage.bytes as f64 / usage.limit.max(1) as f64;
-        page.set_labelled("holdfast_budget_used_ratio", &[("prefix", &usage.prefix)], ratio);
+        let ratio = ratios.entry(&usage.prefix).or_default();
+        *ratio = ratio.max(usage.bytes as f64 / usage.limit.max(1) as f64);
+    }
+    for (prefix, ratio) in ratios {
+        page.set_labelled("holdfast_budget_used_ratio", &[("prefix", prefix)], ratio);
     }
 }
 
@@ -357,6 +376,7 @@ fn flag(is: bool) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::WriteRefusal;
     use crate::config;
     use crate::config::MemberId;
     use crate::diagnosis::observation::{Budget, Drift, FillingPrefix};
@@ -560,6 +580,69 @@ mod tests {
             .iter()
             .filter(|(name, _)| collected.text.contains(&format!("# TYPE {name} gauge\n")));
         assert_eq!(exported.count(), METRICS.len(), "{}", collected.text);
+    }
+
+    #[test]
+    fn only_a_store_that_is_open_by_choice_may_name_prefixes() {
+        let open = "listen.accept_unauthenticated = true";
+        for (settings, has_authentication, expected) in [
+            ("", Some(true), false),
+            ("tls.require_users = false", Some(false), false),
+            ("tls.mode = 'off'", Some(false), false),
+            (
+                "tls.mode = 'cluster-ca'\nlisten.accept_unauthenticated = true",
+                Some(false),
+                false,
+            ),
+            (open, Some(true), false),
+            (open, None, false),
+            (open, Some(false), true),
+            ("server.flags.metrics-key-prefixes = 'true'", Some(true), true),
+        ] {
+            let spec = config::parse(settings, None).expect(settings);
+            assert_eq!(may_name_prefixes(&spec, || has_authentication), expected, "{settings}");
+        }
+    }
+
+    #[test]
+    fn hidden_prefixes_are_in_no_sample_and_no_finding_but_keep_their_worst_values() {
+        let mut fixture = Fixture::full();
+        let mut observation = healthy_host();
+        let conditions = &mut response_of(&mut observation).conditions;
+        for (prefix, seconds_left, bytes) in [("/secret-a/", 0, 950), ("/secret-b/", 600, 990), ("/secret-c/", 60, 10)]
+        {
+            conditions.filling.push(FillingPrefix {
+                prefix: prefix.into(),
+                is_refused: seconds_left == 0,
+                seconds_left: Some(seconds_left),
+                bytes_per_hour: 5,
+                ..FillingPrefix::default()
+            });
+            conditions.budgets.push(Budget {
+                prefix: prefix.into(),
+                bytes,
+                limit: 1000,
+            });
+        }
+        let prefix = || "/secret-a/".to_owned();
+        conditions.refusals = vec![
+            WriteRefusal::Guard { prefix: prefix() },
+            WriteRefusal::Budget { prefix: prefix() },
+        ];
+        observation.refusals = conditions.refusals.clone();
+
+        let observation = observation.without_prefixes();
+        let findings = Situation::of_host(&fixture.spec, observation.clone())
+            .diagnose()
+            .findings;
+        assert!(!findings.is_empty());
+        let all = format!("{observation:?} {findings:?}");
+        assert!(!all.contains("secret-"), "{all}");
+        (fixture.observed.observation, fixture.observed.findings) = (observation, findings);
+        let collected = fixture.collect();
+        collected.assert_has(r#"holdfast_filling_prefix_seconds_left{prefix="(hidden)",cause="keys"} 0"#);
+        collected.assert_has(r#"holdfast_filling_prefix_bytes_per_hour{prefix="(hidden)",cause="keys"} 15"#);
+        collected.assert_has(r#"holdfast_budget_used_ratio{prefix="(hidden)"} 0.99"#);
     }
 
     #[test]

@@ -6,6 +6,6 @@
 pub(crate) mod collect;
 mod exposition;
 
-pub(crate) use collect::{CollectedMetrics, MetricSources, ObservedState, collect};
+pub(crate) use collect::{CollectedMetrics, MetricSources, ObservedState, collect, may_name_prefixes};
 #[cfg(test)]
 pub(crate) use exposition::METRICS;

@@ -538,7 +538,7 @@ groups:
         annotations:
           summary: '{{ or $labels.holdfast_cluster $labels.env $labels.job }}: "{{ $labels.prefix }}" is filling the store'
           description: 'It grows by {{ with printf "max(holdfast_filling_prefix_bytes_per_hour{prefix=%q, env=~%q, holdfast_cluster=%q})" $labels.prefix (print $labels.env "|") $labels.holdfast_cluster | query }}{{ . | first | value | humanize1024 }}B an hour{{ end }}, and its writes will be refused in {{ $value | humanizeDuration }}.'
-          runbook: 'holdfast du PREFIX shows who writes there. Stop that client and delete its keys, or raise storage.quota.'
+          runbook: 'provision status names the prefix, and holdfast du PREFIX shows who writes there. Stop that client and delete its keys, or raise storage.quota.'
       - alert: EtcdPrefixRefused
         expr: |-
           min by (job, env, holdfast_cluster, cluster, namespace, prefix) (holdfast_filling_prefix_seconds_left) == 0
@@ -547,7 +547,7 @@ groups:
         annotations:
           summary: '{{ or $labels.holdfast_cluster $labels.env $labels.job }}: writes under "{{ $labels.prefix }}" are refused'
           description: 'The store is nearly full. The prefix grew by {{ with printf "max(holdfast_filling_prefix_bytes_per_hour{prefix=%q, env=~%q, holdfast_cluster=%q})" $labels.prefix (print $labels.env "|") $labels.holdfast_cluster | query }}{{ . | first | value | humanize1024 }}B an hour{{ end }}.'
-          runbook: 'holdfast du PREFIX shows who writes there. Stop that client, delete its unneeded keys, and run provision defrag --recover-space.'
+          runbook: 'provision status names the prefix, and holdfast du PREFIX shows who writes there. Stop that client, delete its unneeded keys, and run provision defrag --recover-space.'
       - alert: EtcdPrefixBudgetLow
         expr: |-
           max by (job, env, holdfast_cluster, cluster, namespace, prefix) (holdfast_budget_used_ratio) > 0.9
@@ -556,7 +556,7 @@ groups:
         annotations:
           summary: '{{ or $labels.holdfast_cluster $labels.env $labels.job }}: "{{ $labels.prefix }}" has used {{ $value | humanizePercentage }} of its budget'
           description: 'Writes that exceed the budget are refused.'
-          runbook: 'Delete keys under the prefix, or raise it in storage.budgets.'
+          runbook: 'provision status names the prefix. Delete keys under it, or raise it in storage.budgets.'
       - alert: EtcdDefragFailed
         expr: |-
           holdfast_defrag_result != 0
