@@ -60,6 +60,18 @@ pub(crate) fn encrypt<W: Write>(recipients: &[String], output: W) -> std::io::Re
         .wrap_output(output)
 }
 
+/// Encrypts `content` for `recipients`.
+///
+/// # Errors
+/// When a recipient is invalid.
+pub(crate) fn encrypt_bytes(recipients: &[String], content: &[u8]) -> Result<Vec<u8>, EncryptionError> {
+    let sealed = encrypt(recipients, Vec::new()).and_then(|mut writer| {
+        writer.write_all(content)?;
+        writer.finish()
+    });
+    sealed.map_err(|error| EncryptionError::EncryptFailed(error.to_string()))
+}
+
 /// Decrypts `input`; `identities` is the text of an age identity file.
 ///
 /// # Errors
@@ -79,8 +91,7 @@ pub(crate) fn decrypt<R: Read>(input: R, identities: &str) -> Result<StreamReade
 
 /// Whether one of `identities` decrypts what is encrypted for `recipients`.
 pub(crate) fn can_decrypt(recipients: &[String], identities: &str) -> bool {
-    let sealed = encrypt(recipients, Vec::new()).and_then(StreamWriter::finish);
-    sealed.is_ok_and(|sealed| decrypt(&sealed[..], identities).is_ok())
+    encrypt_bytes(recipients, &[]).is_ok_and(|sealed| decrypt(&sealed[..], identities).is_ok())
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! Backups in a bucket: `PREFIX/CLUSTER-INCARNATION/NAME/{snapshot.db, provision.toml, meta.json, SHA256SUMS}`; an
-//! encrypted snapshot is compressed first and named `snapshot.db.gz.age`.
+//! encrypted snapshot is compressed first and named `snapshot.db.gz.age`, and its configuration `provision.toml.age`.
 //!
 //! A backup counts only if it has a `SHA256SUMS`. An upload writes that file last, after all other files were read back
 //! and their hashes matched; a removal deletes that file first. The hosts of a cluster share one directory. A backup
@@ -38,6 +38,7 @@ use crate::progress::ProgressLine;
 const READ_BYTES: usize = 1 << 20;
 /// The suffix of a compressed and encrypted snapshot. Earlier versions did not compress encrypted snapshots.
 const ENCRYPTED_SUFFIX: &str = ".gz.age";
+const ENCRYPTED_CONFIG: &str = "provision.toml.age";
 /// The extension of a download that has not been decrypted yet.
 const ENCRYPTED_EXTENSION: &str = "sealed";
 
@@ -155,9 +156,11 @@ impl<'a> RemoteBackups<'a> {
             encrypted,
         };
         // 2. Upload the metadata and the configuration.
-        let config = std::fs::read(local.join(CONFIG)).map_err(file_error("read", local.join(CONFIG).display()))?;
+        let (config_file, config) = self.stored_config(&local.join(CONFIG))?;
         let meta = BackupMeta {
             stored: Some(stored.clone()),
+            // With the hash of the clear text, a password in the configuration could be guessed.
+            config_sha256: Sha256Hex::of(&config),
             ..meta.clone()
         };
         let mut text = serde_json::to_vec_pretty(&meta).expect("strings and numbers serialize");
@@ -165,9 +168,9 @@ impl<'a> RemoteBackups<'a> {
         let sums = sums_text(&[
             (&stored.file, &stored.sha256),
             (META, &Sha256Hex::of(&text)),
-            (CONFIG, &Sha256Hex::of(&config)),
+            (config_file, &meta.config_sha256),
         ]);
-        for (file, content) in [(CONFIG, config), (META, text)] {
+        for (file, content) in [(config_file, config), (META, text)] {
             self.store.put(&key(file), Bytes::from(content.clone()))?;
             if self.store.read_small(&key(file))? != content {
                 return Err(self.mismatch_error(&key(file)));
@@ -179,6 +182,15 @@ impl<'a> RemoteBackups<'a> {
         self.store.put(&key(SUMS), Bytes::from(sums))?;
         self.bar.clear();
         Ok(stored)
+    }
+
+    /// The name and the content that the configuration at `path` has in the bucket.
+    fn stored_config(&self, path: &Path) -> Result<(&'static str, Vec<u8>), BackupError> {
+        let config = std::fs::read(path).map_err(file_error("read", path.display()))?;
+        Ok(match &self.remote.encrypt_to[..] {
+            [] => (CONFIG, config),
+            recipients => (ENCRYPTED_CONFIG, encryption::encrypt_bytes(recipients, &config)?),
+        })
     }
 
     fn upload_snapshot(&self, path: &Path, key: &str, deadline: Deadline) -> Result<(u64, Sha256Hex), BackupError> {

@@ -39,9 +39,9 @@ pub(crate) struct RawRemote {
     virtual_host: bool,
     /// The URL of an HTTP proxy.
     proxy: Option<Spanned<String>>,
-    /// Public keys of age. Only the owners of their identities can read the backups.
-    #[serde(default)]
-    encrypt_to: Vec<Spanned<String>>,
+    /// Public keys of age. Only the owners of their identities can read the backups. This key is required; an empty list
+    /// chooses clear text.
+    encrypt_to: Option<Vec<Spanned<String>>>,
     /// The key that decrypts backups, which the restore drill needs: a path, or credential:NAME.
     identity: Option<SecretSource>,
 }
@@ -208,6 +208,7 @@ pub(super) fn check_remote(raw: &RawRemote, validator: &mut Validator<'_>) -> Op
         encrypt_to: raw
             .encrypt_to
             .iter()
+            .flatten()
             .map(|recipient| recipient.get_ref().clone())
             .collect(),
         identity: raw.identity.clone(),
@@ -278,7 +279,14 @@ fn check_prefix(given: &Spanned<String>, validator: &mut Validator<'_>) -> Strin
 }
 
 fn check_recipients(raw: &RawRemote, validator: &mut Validator<'_>) {
-    for recipient in &raw.encrypt_to {
+    // A generated key would be lost with the host, so the operator has to choose.
+    let Some(recipients) = &raw.encrypt_to else {
+        let message = "backup.remote.encrypt_to is missing; to encrypt the copies in the bucket, write encrypt_to = [\"age1...\"] \
+                       with the key from provision backup keygen; to store all keys and values in clear text, write encrypt_to = []";
+        validator.reject(Some(raw.bucket.span()), message.to_owned());
+        return;
+    };
+    for recipient in recipients {
         let text = recipient.get_ref();
         if let Err(why) = text.parse::<age::x25519::Recipient>() {
             let message = format!(
@@ -287,9 +295,9 @@ fn check_recipients(raw: &RawRemote, validator: &mut Validator<'_>) {
             validator.reject(Some(recipient.span()), message);
         }
     }
-    if raw.encrypt_to.len() > RECIPIENTS_MAX {
+    if recipients.len() > RECIPIENTS_MAX {
         let message = format!("backup.remote.encrypt_to has more than {RECIPIENTS_MAX} recipients");
-        validator.reject(raw.encrypt_to.first().map(Spanned::span), message);
+        validator.reject(recipients.first().map(Spanned::span), message);
     }
 }
 
@@ -297,7 +305,15 @@ fn check_recipients(raw: &RawRemote, validator: &mut Validator<'_>) {
 mod tests {
     use crate::config::parse;
 
-    const GOOD: &str = "[backup.remote]\nkind = \"s3\"\nendpoint = \"https://s3.example.net\"\nbucket = \"b\"\nprefix = \"a/b/\"\ncredentials = \"credential:s3\"\n";
+    const GOOD: &str = "[backup.remote]\nkind = \"s3\"\nendpoint = \"https://s3.example.net\"\nbucket = \"b\"\nprefix = \"a/b/\"\ncredentials = \"credential:s3\"\nencrypt_to = []\n";
+
+    #[test]
+    fn encryption_must_be_chosen() {
+        let issues = parse(&GOOD.replace("encrypt_to = []\n", ""), None).expect_err("no choice");
+        for choice in ["encrypt_to = [\"age1...\"]", "encrypt_to = []"] {
+            assert!(issues[0].message.contains(choice), "{issues:?}");
+        }
+    }
 
     #[test]
     fn remote_settings_are_parsed() {
@@ -360,7 +376,7 @@ mod tests {
             let issues = parse(&GOOD.replace(good, bad), None).expect_err(bad);
             assert_eq!(issues[0].line, Some(line), "{bad}: {issues:?}");
         }
-        let wrong = format!("{GOOD}encrypt_to = [\"age1x\"]\n");
+        let wrong = GOOD.replace("[]", "[\"age1x\"]");
         let issues = parse(&wrong, None).expect_err("no recipient");
         assert!(issues[0].message.contains("age-keygen"), "{issues:?}");
     }

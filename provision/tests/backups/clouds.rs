@@ -233,7 +233,8 @@ fn backups_work_with_azure_blob_storage() {
     let section = |bucket: &str, text: &str| {
         format!(
             "{KEEP_ONE}[backup.remote]\nkind = \"azure\"\nendpoint = \"http://{ACCOUNT}.blob.test\"\n\
-             bucket = \"{bucket}\"\nprefix = \"fleet/one\"\ncredentials = \"{}\"\nproxy = \"{proxy}\"\n",
+             bucket = \"{bucket}\"\nprefix = \"fleet/one\"\ncredentials = \"{}\"\nproxy = \"{proxy}\"\n\
+             encrypt_to = []\n",
             write_keys(dir.path(), text).display()
         )
     };
@@ -269,7 +270,7 @@ fn backups_work_with_google_cloud_storage() {
     let section = |text: &str| {
         format!(
             "{KEEP_ONE}[backup.remote]\nkind = \"google\"\nendpoint = \"http://{}\"\nbucket = \"{BUCKET}\"\n\
-             credentials = \"{}\"\n",
+             credentials = \"{}\"\nencrypt_to = []\n",
             store.address,
             write_keys(dir.path(), text).display()
         )

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use holdfast_tests::tools::holdfast;
 use nix::sys::signal::Signal;
+use sha2::{Digest, Sha256};
 
 use crate::archive::next_second;
 use crate::host::{Host, KEEP_ONE, flip_bit, peak_memory};
@@ -301,6 +302,22 @@ fn generated_key_opens_the_backups_and_is_never_overwritten() {
     host.backup("create", &[]).expect(0);
     assert_eq!(store.objects("snapshot.db.gz.age").len(), 1);
     host.backup("verify", &["--remote"]).expect(0);
+
+    // The configuration may have a password. The bucket has neither its text, nor a hash with which to guess it.
+    let settings = std::fs::read(host.path("provision.toml")).expect("the configuration");
+    let hash: String = Sha256::digest(&settings)
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
+    assert!(store.objects("provision.toml").is_empty());
+    for name in ["meta.json", "SHA256SUMS"] {
+        let text = std::fs::read_to_string(&store.objects(name)[0]).expect(name);
+        assert!(!text.contains(&hash), "{text}");
+    }
+    let key = std::fs::read_to_string(&identity).expect("the identity");
+    let key: age::x25519::Identity = key.lines().last().expect("a line").parse().expect("a key");
+    let sealed = std::fs::read(&store.objects("provision.toml.age")[0]).expect("an object");
+    assert_eq!(age::decrypt(&key, &sealed).expect("it decrypts"), settings);
 }
 
 #[test]

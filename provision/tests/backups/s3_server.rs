@@ -138,9 +138,15 @@ impl S3Server {
 }
 
 pub(crate) fn section(endpoint: &str, credentials: &Path, more: &str) -> String {
+    // Most tests read or damage the objects.
+    let clear_text = if more.contains("encrypt_to") {
+        ""
+    } else {
+        "encrypt_to = []\n"
+    };
     format!(
         "[backup.remote]\nkind = \"s3\"\nendpoint = \"{endpoint}\"\nbucket = \"{BUCKET}\"\n\
-         prefix = \"fleet/one\"\ncredentials = \"{}\"\n{more}\n",
+         prefix = \"fleet/one\"\ncredentials = \"{}\"\n{clear_text}{more}\n",
         credentials.display()
     )
 }

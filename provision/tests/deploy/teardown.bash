@@ -17,7 +17,7 @@ write_file_with_encrypted_bucket() {
     write_file_with_bucket /etc/holdfast/s3.keys
     operate 0 "" "provision backup keygen --out backup.key"
     recipient=$(grep -o 'age1[a-z0-9]*' <<<"$OUTPUT")
-    edit "/^remote = /s| }|, identity = \"credential:key\", encrypt_to = [\"$recipient\"] }|"
+    edit "/^remote = /s|encrypt_to = \\[]|identity = \"credential:key\", encrypt_to = [\"$recipient\"]|"
     edit 's/^\[deploy\]/&\nbackup_identity = "backup.key"/'
 }
 

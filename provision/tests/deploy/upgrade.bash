@@ -107,7 +107,7 @@ encryption_applies_after_the_upgrade() {
     bucket_shows written-before-encryption || fail "the archive lacks a value"
     operate 0 age1 "provision backup keygen --out backup.key"
     key=$(grep -om 1 'age1[a-z0-9]*' <<<"$OUTPUT" | head -n 1)
-    edit "s/bucket = \"backups\"/&, encrypt_to = [\"$key\"]/"
+    edit "s/encrypt_to = \\[]/encrypt_to = [\"$key\"]/"
     operate 0 "is healthy" "provision deploy cluster.toml"
     expect 0 OK db-2 holdfast put secret written-after-encryption
     wait_for found operator sh -c 'grep -rlaq age-encryption.org /srv/s3/backups/log && echo found'

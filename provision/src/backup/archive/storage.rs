@@ -257,12 +257,7 @@ impl Bucket<'_> {
 
     fn put(&self, segment: Segment, content: &[u8]) -> Result<(), BackupError> {
         let content = if self.encrypts() {
-            encryption::encrypt(&self.remote.encrypt_to, Vec::new())
-                .and_then(|mut writer| {
-                    writer.write_all(content)?;
-                    writer.finish()
-                })
-                .map_err(|error| EncryptionError::EncryptFailed(error.to_string()))?
+            encryption::encrypt_bytes(&self.remote.encrypt_to, content)?
         } else {
             content.to_vec()
         };

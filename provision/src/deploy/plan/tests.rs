@@ -270,7 +270,11 @@ fn turning_a_protection_off_needs_its_flag() {
     };
 
     check("", &encrypted, &[]);
-    check(&encrypted, &format!("{bucket} }}"), &["backup.remote.encrypt_to"]);
+    check(
+        &encrypted,
+        &format!("{bucket}, encrypt_to = [] }}"),
+        &["backup.remote.encrypt_to"],
+    );
     check(&encrypted, "", &["backup.remote"]);
     check("", "backup.enabled = false", &["backup.enabled"]);
     check("backup.archive.enabled = true", "", &["backup.archive"]);

@@ -149,7 +149,9 @@ mod tests {
     }
 
     fn bucket(keys: &str) -> String {
-        format!("[backup.remote]\nkind = 's3'\nendpoint = 'https://s3.example.net'\nbucket = 'b'\n{keys}\n")
+        format!(
+            "[backup.remote]\nkind = 's3'\nendpoint = 'https://s3.example.net'\nbucket = 'b'\nencrypt_to = []\n{keys}\n"
+        )
     }
 
     #[test]
