@@ -275,7 +275,7 @@ move_hosts() {
 
 # The host's own key stays in /root/ca.key.
 put_key_of_another_ca() {
-    local settings='tls = { mode = "cluster-ca", dir = "/etc/other-pki" }\nnode.data_dir = "/srv/other"\n'
+    local settings='tls.dir = "/etc/other-pki"\nnode.data_dir = "/srv/other"\n'
     on "$1" sh -c 'printf "$0" >/root/other.toml && provision --config /root/other.toml pki init' "$settings"
     on "$1" sh -c 'mv "$0" /root/ca.key && cp -a /etc/other-pki/authority/ca.key "$0"' "$PKI/authority/ca.key"
 }

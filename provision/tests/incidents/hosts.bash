@@ -16,7 +16,7 @@ QUOTA=32MiB
 ADVICE_SECONDS=${ADVICE_SECONDS:-300}
 NODES=()
 WRITER=
-# The setting `clients`. Without it, authentication is enabled by hand.
+# The setting `clients`.
 CLIENTS=
 
 # Restarts the script in its own namespaces, and creates the network, the operator's machine and the bucket.
@@ -89,7 +89,6 @@ make_hosts() {
         NODES=(db-1 db-2 db-3) WHOLE_VIEW=operator CLIENT_PKI=$HOME_DIR/cluster.secrets/client
         deploy_cluster
     fi
-    [ -n "$CLIENTS" ] || enable_authentication "https://$(address db-3):2379"
     wait_until_healthy
     : >"$WORK/acknowledged"
     echo "figure: the hosts ($KIND) were ready after $SECONDS s"
@@ -110,17 +109,21 @@ $CLIENTS
 SETTINGS
 }
 
+single_host_settings() {
+    common_settings
+    cat <<SETTINGS
+listen = { client = ["https://0.0.0.0:2379"], peer = ["https://127.0.0.1:2380"] }
+tls.names = ["$(address db-3)"]
+SETTINGS
+}
+
 install_single_host() {
     reinstall db-3
     ln "$HOME_DIR"/holdfast_*.deb "$WORK/db-3/root/holdfast.deb"
     expect 0 "" db-3 dpkg --install /root/holdfast.deb
     rm "$WORK/db-3/root/holdfast.deb"
     install -D -m 0600 "$HOME_DIR/s3.keys" "$WORK/db-3/etc/credstore/s3"
-    cat >"$WORK/db-3/etc/holdfast/provision.toml" <<SETTINGS
-$(common_settings)
-listen = { client = ["https://0.0.0.0:2379"], peer = ["https://127.0.0.1:2380"] }
-tls = { mode = "cluster-ca", names = ["$(address db-3)"] }
-SETTINGS
+    single_host_settings >"$WORK/db-3/etc/holdfast/provision.toml"
 }
 
 bootstrap_single_host() {
@@ -213,7 +216,7 @@ save_hosts() {
     cp --archive "$HOME_DIR" "$WORK/snapshots/healthy/home"
 }
 
-reset_hosts() {
+revert_hosts() {
     destroy db-4
     revert healthy "${NODES[@]}"
     rm -r "$HOME_DIR" "$WORK/operator/srv/s3"
@@ -222,6 +225,10 @@ reset_hosts() {
     restart_bucket secret
     : >"$WORK/acknowledged"
     power_on "${NODES[@]}"
+}
+
+reset_hosts() {
+    revert_hosts
     wait_until_healthy
 }
 
