@@ -45,22 +45,23 @@ pub(super) fn apply_seed(seed: &Seed, cluster_seed: Option<&SeedDocument>, outpu
             report(format!("unknown or unsupported: {}", unused.join(", ")));
         }
 
-        // Root is the only account of our base. On another base, cloud-init alone decides who may log in, if it runs.
-        if is_our_base && !seed.is_from_cloud_init {
-            authorize_root_keys(&document.ssh_keys)?;
-        } else if !has_cloud_init {
-            let root_keys = if seed.has("disable_root") {
-                &[]
-            } else {
-                document.root_keys.as_slice()
-            };
-            authorize_root_keys(root_keys)?;
+        // On another base, cloud-init alone decides who may log in, if it runs.
+        let lets_root_in = if is_our_base {
+            !seed.is_from_cloud_init
+        } else {
+            !has_cloud_init && !seed.has("disable_root")
+        };
+        let root_keys = if lets_root_in {
+            document.root_keys.as_slice()
+        } else {
+            &[]
+        };
+        authorize_root_keys(root_keys)?;
+
+        if !has_cloud_init {
             if document.ssh_keys.iter().any(|key| !root_keys.contains(key)) {
                 report("SSH keys that are not for root need cloud-init".to_owned());
             }
-        }
-
-        if !has_cloud_init {
             for file in document.files.iter().filter(|file| !is_our_file(&file.path)) {
                 report(format!("writing {} needs cloud-init", file.path));
             }
