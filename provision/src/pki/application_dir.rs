@@ -21,6 +21,26 @@ use crate::host::{Ownership, file_error, parent_dir, replace_file};
 
 const SETTINGS_FILE: &str = "holdfast-client.json";
 
+/// Sets `holdfast_dir` to the absolute directory of the sourced `client.env`. If the text was evaluated or piped, it sets
+/// a path that has no files. POSIX has no variable for a sourced file, but dash and BusyBox keep the file open.
+const FIND_OWN_DIR: &str = r#"
+# The certificates beside this file are used, or else those in the directory for which it was written.
+if [ -n "${BASH_VERSION-}" ]; then
+    holdfast_dir=${BASH_SOURCE-}
+elif [ -n "${ZSH_VERSION-}" ]; then
+    eval 'holdfast_dir=${(%):-%x}'
+else
+    read -r holdfast_dir 2>/dev/null </proc/self/stat || holdfast_dir=
+    holdfast_dir=$(readlink "/proc/${holdfast_dir%% *}"/fd/* 2>/dev/null | sed -n '/\/client\.env$/h; $ { g; p; }') || :
+fi
+case $holdfast_dir in
+/client.env | /*/client.env) holdfast_dir=${holdfast_dir%/*} ;;
+*/client.env) holdfast_dir=$PWD/${holdfast_dir%/*} ;;
+client.env) holdfast_dir=$PWD ;;
+*) holdfast_dir=/dev/null ;;
+esac
+"#;
+
 /// Hosts of other releases read this, so a new key needs a default.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ApplicationSettings {
@@ -209,21 +229,31 @@ impl ApplicationDir {
     }
 }
 
-/// The variables for `holdfast` and `etcdctl`, as a shell script.
+/// The variables for `holdfast` and `etcdctl`, as a shell script for the directory of the certificate. A copy of that
+/// directory uses its own files.
 pub(crate) fn client_env(endpoints: &[String], tls: Option<&TlsFiles>) -> String {
-    let export = |name: &str, value: &str| format!("export ETCDCTL_{name}={}\n", shell_quote(value));
     let mut text = "# Written by provision, for holdfast and etcdctl.\n".to_owned();
-    text += &export("ENDPOINTS", &endpoints.join(","));
-    if let Some(TlsFiles {
+    text += &format!("export ETCDCTL_ENDPOINTS={}\n", shell_quote(&endpoints.join(",")));
+    let Some(TlsFiles {
         ca_file,
         pair: Some((certificate, key)),
     }) = tls
-    {
-        for (name, path) in [("CACERT", ca_file), ("CERT", certificate), ("KEY", key)] {
-            text += &export(name, &path.to_string_lossy());
-        }
+    else {
+        return text;
+    };
+
+    let dir = parent_dir(certificate);
+    let quote = |path: &Path| shell_quote(&path.to_string_lossy());
+    let in_dir = |path: &Path| {
+        let relative = path.strip_prefix(dir);
+        relative.map_or_else(|_| quote(path), |name| format!("\"$holdfast_dir\"/{}", quote(name)))
+    };
+    text += FIND_OWN_DIR;
+    text += &format!("[ -e {} ] || holdfast_dir={}\n\n", in_dir(certificate), quote(dir));
+    for (name, path) in [("CACERT", ca_file), ("CERT", certificate), ("KEY", key)] {
+        text += &format!("export ETCDCTL_{name}={}\n", in_dir(path));
     }
-    text
+    text + "unset holdfast_dir\n"
 }
 
 fn kubeadm_settings(endpoints: &[String]) -> String {
@@ -261,4 +291,74 @@ fn write(path: &Path, text: &str) -> Result<(), PkiError> {
         mode: old.mode() & 0o777,
     });
     Ok(replace_file(path, text.as_bytes(), ownership)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use provision_base::subprocess::Subprocess;
+
+    use super::*;
+
+    /// Writes the directory `first`, and copies it to `it's a/copy`. Each way to read `client.env` must give the files of
+    /// one of them, also after a change of the working directory.
+    fn check_shell(shell: &str) {
+        let root = tempfile::tempdir().expect("temporary directory");
+        let root = root.path().canonicalize().expect("it exists");
+        let (first, copy) = (root.join("first"), root.join("it's a/copy"));
+        let settings = ApplicationSettings {
+            name: "k8s".to_owned(),
+            kubernetes: true,
+            endpoints: vec!["https://[fd00::1]:2379".to_owned()],
+            signer_port: 1,
+            renew_at: 0.5,
+        };
+        let dir = ApplicationDir::new(&first, settings).expect("a path");
+        dir.write_settings("bundle").expect("written");
+        dir.write_pair("certificate", "key").expect("written");
+        let prepare = r#"mkdir "it's a" alone && cp -r first "it's a/copy" && cp first/client.env alone"#;
+        Subprocess::new("sh")
+            .args(["-c", prepare])
+            .dir(&root)
+            .run()
+            .expect("copied");
+
+        for (read, expected) in [
+            (". first/client.env", &first),
+            (r#". "it's a/copy/client.env""#, &copy),
+            (r#". "$PWD/it's a/copy/client.env""#, &copy),
+            ("cd it*/copy; . ./client.env", &copy),
+            ("cd first; load() { . ../it*/copy/client.env; }; load", &copy),
+            (". alone/client.env", &first),
+            (r#"cd it*/copy; eval "$(cat client.env)""#, &first),
+        ] {
+            // The subshell has another process ID than `$$`.
+            let script = format!("set -eu; ({read}; cd /; printenv ETCDCTL_ENDPOINTS ETCDCTL_CACERT ETCDCTL_KEY; :)");
+            let output = Subprocess::new(shell).args(["-c", &script]).dir(&root).run();
+            let printed = output.expect(read).text();
+            let (endpoints, paths) = printed.split_once('\n').expect(read);
+            assert_eq!(endpoints, "https://[fd00::1]:2379");
+
+            let paths = Vec::from_iter(
+                paths
+                    .lines()
+                    .map(|path| Path::new("/").join(path).canonicalize().expect(read)),
+            );
+            let files = ["etcd/ca.crt", "apiserver-etcd-client.key"].map(|name| expected.join(name));
+            assert_eq!(paths, files, "{shell}: {read}");
+        }
+    }
+
+    #[test]
+    fn copy_of_the_directory_uses_its_own_files() {
+        check_shell("sh");
+    }
+
+    #[test]
+    #[ignore = "needs bash, dash and zsh"]
+    fn client_env_works_in_each_shell() {
+        prerequisites::require!("bash", "dash", "zsh");
+        for shell in ["bash", "dash", "zsh"] {
+            check_shell(shell);
+        }
+    }
 }
