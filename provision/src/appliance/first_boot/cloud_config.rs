@@ -32,7 +32,7 @@ pub(crate) struct UserData {
     pub(crate) ssh_keys: Vec<String>,
     /// Those that are meant for root.
     pub(super) root_keys: Vec<String>,
-    /// The entries of `write_files`, and those for Holdfast's files that are elsewhere by mistake.
+    /// The entries of `write_files`.
     pub(super) files: Vec<SeedFile>,
     /// Restricts the document to one of the instances that were launched together.
     pub(super) launch_index: Option<u64>,
@@ -78,24 +78,13 @@ impl UserData {
         let mut ssh_keys: Vec<String> = accounts.flat_map(authorized_keys).collect();
         ssh_keys.dedup();
 
-        let mut files: Vec<SeedFile> = items(&document["write_files"]).filter_map(seed_file).collect();
-        for path in our_files_in_mappings(&document) {
-            if files.iter().all(|file| file.path != path) {
-                files.push(SeedFile {
-                    path,
-                    content: FileContent::Invalid("it is not the path of an entry in the list write_files"),
-                    is_deferred: false,
-                });
-            }
-        }
-
         let keys = document
             .as_object()
             .into_iter()
             .flatten()
             .filter(|(_, value)| **value != false);
         Ok(UserData {
-            files,
+            files: items(&document["write_files"]).filter_map(seed_file).collect(),
             launch_index: document["launch-index"].as_u64(),
             host_name: host.filter(|host| !host.is_empty()).map(str::to_owned),
             ssh_keys,
@@ -194,17 +183,6 @@ fn normalise(path: &str) -> String {
         }
     }
     normal.display().to_string()
-}
-
-/// Holdfast's files that are a key or a value of any mapping. The words of a command are a list, so they do not count.
-fn our_files_in_mappings(value: &Value) -> Vec<String> {
-    let mut found: Vec<String> = items(value).flat_map(our_files_in_mappings).collect();
-    for (key, member) in value.as_object().into_iter().flatten() {
-        let texts = std::iter::once(key.as_str()).chain(member.as_str().filter(|_| key != "content"));
-        found.extend(texts.filter(|text| is_our_file(text)).map(normalise));
-        found.extend(our_files_in_mappings(member));
-    }
-    found
 }
 
 /// Parses only the block `ssh_authorized_keys`, so that a mistake elsewhere in the text does not lock the operator out.

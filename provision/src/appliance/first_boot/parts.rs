@@ -23,7 +23,7 @@ const DEPTH_MAX: usize = 16;
 const PARTS_MAX: usize = 100;
 
 /// The first line of data that is a part of the configuration.
-pub(super) const SETTINGS_HEADER: &str = "#provision";
+const SETTINGS_HEADER: &str = "#provision";
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 /// cloud-init looks for `MIME-Version` in this many bytes.
 const MIME_HEADER_BYTES: usize = 4096;
@@ -166,7 +166,7 @@ impl Unpacker {
         let Some(first_line) = start.lines().next() else {
             return;
         };
-        if first_line.trim_end().eq_ignore_ascii_case(SETTINGS_HEADER) {
+        if is_settings_header(first_line) {
             return self.push(Format::Settings, &text, position);
         }
 
@@ -288,18 +288,11 @@ impl Unpacker {
         for part in &message.subparts {
             self.add_message(part, position);
         }
-
-        // MIME ignores the text around the parts, but settings that were appended there must not get lost.
-        let boundary = message.ctype.params.get("boundary").map_or("", String::as_str);
-        let closing = whole_body.split_once(&format!("--{boundary}--"));
-        let (preamble, epilogue) = (decode_text(&body), closing.map_or("", |(_, after)| after));
-        for text in [preamble.as_str(), epilogue] {
-            if !text.trim().is_empty() {
-                let why = "it is outside the MIME boundaries".to_owned();
-                self.push(Format::Unsupported(why), text, position);
-            }
-        }
     }
+}
+
+pub(super) fn is_settings_header(line: &str) -> bool {
+    line.trim().eq_ignore_ascii_case(SETTINGS_HEADER)
 }
 
 fn type_by_prefix(text: &str) -> Option<&'static str> {

@@ -1,14 +1,11 @@
 //! Decides, without I/O, what the parts of user data or vendor data mean for the first boot.
 //!
-//! A part that is meant for Holdfast is either applied or refused, and so is a part whose content is unknown. Every
-//! other part lets the host boot, even if it is broken.
-
-use std::path::Path;
+//! Settings in a documented format are either applied or refused, and so is a part whose content is unknown. Every other
+//! part lets the host boot, even if it is broken.
 
 use super::cloud_config::{FileContent, SeedFile, UserData, is_our_file, top_level_ssh_keys};
-use super::parts::{Format, Part, SETTINGS_HEADER};
-use crate::config::{check_syntax, nearest, values_of};
-use crate::paths;
+use super::parts::{Format, Part, is_settings_header};
+use crate::config::values_of;
 
 /// What cloud-init renders for a variable that a template names, but that does not exist.
 const MISSING_VARIABLE: &str = "CI_MISSING_JINJA_VAR/";
@@ -76,12 +73,12 @@ impl SeedData {
                     self.add_unparsed(label, text, &why);
                 }
             },
-            Format::Script if ends_with_settings(text) => {
-                self.refuse(label, "it is a script, so its #provision needs a MIME part of its own");
-            }
             Format::Script => self
                 .left_to_cloud_init
                 .push(format!("{label}: a script needs cloud-init")),
+            Format::Template if text.lines().nth(1).is_some_and(is_settings_header) => {
+                self.refuse(label, "cloud-init has not rendered this template");
+            }
             Format::Template => {
                 let why = "cloud-init has not rendered this template";
                 self.problems.push(format!("{label}: {why}"));
@@ -110,8 +107,6 @@ impl SeedData {
                 FileContent::Text(text) | FileContent::Appended(text) => {
                     if has_in_values(text, MISSING_VARIABLE) {
                         Err("the template names a variable that does not exist".to_owned())
-                    } else if is_ignored_name(path) && is_settings(text) {
-                        Err("its name does not end in .toml".to_owned())
                     } else if has_lost_characters(text) {
                         Ok(FileContent::Unknown(format!("{label}: it is not UTF-8")))
                     } else {
@@ -130,30 +125,16 @@ impl SeedData {
         self.documents.push(document);
     }
 
-    /// Looks for signs that a text which could not be parsed is meant for Holdfast.
+    /// Records the files of Holdfast that a text names, although it could not be parsed. They count as not written, unless
+    /// cloud-init has written them: its YAML parser accepts more than ours.
     fn add_unparsed(&mut self, label: &str, text: &str, why: &str) {
         self.recovered_keys.extend(top_level_ssh_keys(text));
-
-        // cloud-init's YAML parser accepts more than ours, so it may have written these files.
-        let named = named_files(text);
-        self.files.extend(named.iter().map(|path| SeedFile {
-            path: (*path).to_owned(),
+        self.files.extend(named_files(text).into_iter().map(|path| SeedFile {
+            path: path.to_owned(),
             content: FileContent::Unknown(format!("{label}: {why}")),
             is_deferred: false,
         }));
-
-        if named.is_empty() && resembles_settings(text) {
-            let rule = "settings need #provision as the first line of their own part";
-            self.refuse(label, &format!("it seems to have settings, but {why}; {rule}"));
-        } else if ends_with_settings(text) {
-            self.refuse(label, "#provision must be the first line of its own part");
-        }
     }
-}
-
-/// Whether a file in `provision.d` is not read, and has no name such as `site.toml.disabled` that asks for that.
-fn is_ignored_name(path: &str) -> bool {
-    Path::new(path).parent() == Some(paths::CONFIG_LAYERS.as_ref()) && !path.contains(".toml")
 }
 
 /// Whether a key or a value of this TOML has the marker. Comments do not count.
@@ -167,44 +148,10 @@ fn has_lost_characters(text: &str) -> bool {
     has_in_values(text, "\u{fffd}")
 }
 
-fn is_settings(text: &str) -> bool {
-    !values_of(text).is_empty() && check_syntax(text).is_ok()
-}
-
-fn is_header(line: &str) -> bool {
-    line.trim().eq_ignore_ascii_case(SETTINGS_HEADER)
-}
-
-/// Whether a header and settings were appended to a text of another format.
-fn ends_with_settings(text: &str) -> bool {
-    let mut last_lines: Vec<&str> = text.lines().rev().take_while(|line| !is_header(line)).collect();
-    last_lines.reverse();
-    text.lines().any(is_header) && is_settings(&last_lines.join("\n"))
-}
-
-fn resembles_settings(text: &str) -> bool {
-    let first_line = text.trim_start().lines().next().unwrap_or_default();
-    let first_line = first_line.trim_end().to_ascii_lowercase();
-    let is_misspelt = nearest(&first_line, [SETTINGS_HEADER]).is_some();
-    let has_lost_line_break = first_line
-        .strip_prefix(SETTINGS_HEADER)
-        .is_some_and(|rest| !rest.starts_with(char::is_alphanumeric));
-
-    let is_telling = |line: &str| {
-        let names_directory = line.contains(paths::CONFIG_LAYERS) && !is_comment(line);
-        is_header(line) || line.trim() == "[[clients]]" || names_directory
-    };
-    is_misspelt || has_lost_line_break || text.lines().any(is_telling) || is_settings(text)
-}
-
-fn is_comment(line: &str) -> bool {
-    line.trim_start().starts_with('#')
-}
-
 /// The paths of Holdfast's own files that occur outside comments.
 fn named_files(text: &str) -> Vec<&str> {
     let is_separator = |letter: char| letter.is_whitespace() || "\"',:;[]{}<>".contains(letter);
-    let lines = text.lines().filter(|line| !is_comment(line));
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
     let words = lines.flat_map(|line| line.split(is_separator));
     words.filter(|word| is_our_file(word)).collect()
 }

@@ -124,7 +124,7 @@ proptest! {
             wrappings.fold(data.to_vec(), |data, (depth, wrapping)| wrap(&data, *wrapping, depth))
         };
         check_applied(wrapped(SETTINGS.as_bytes()));
-        check_refused(wrapped(SETTINGS.replace("#provision", "#provison").as_bytes()), "seems to have settings");
+        check_refused(wrapped(b"#include\nfile:///seed\n"), "has not fetched");
         let document = with_file("content: text");
         prop_assert_eq!(read(wrapped(document.as_bytes())).files, read(&document).files);
         prop_assert_eq!(refusals(&read(wrapped(SCRIPT))), "");
@@ -171,38 +171,10 @@ fn settings_are_found_in_any_encoding_and_content_type() {
 }
 
 #[test]
-fn misplaced_or_misspelt_settings_are_refused() {
-    let quota = "storage.quota = \"1GiB\"\n";
-    for header in [
-        "",
-        "# provision",
-        "#provison",
-        "#provision:",
-        "#holdfast",
-        "# mine\n#provision",
-    ] {
-        check_refused(format!("{header}\n{quota}"), "seems to have settings");
-    }
-    for text in [
-        "#porvision\nstorage.qouta = 1\n",
-        "#provision\\n[[clients]]\\n",
-        "[[clients]]\nnam = \"web\"\n",
-        "#cloud-config\n#provision\nstorage.quota = \"1GiB\"\n",
-        "#cloud-config-archive\n- contents: |\n    #provision\n    a = 1\n",
-        "#cloud-config-archive\n- content: |\n    #provision\n  [\n",
-    ] {
-        check_refused(text, "seems to have settings");
-    }
-    check_refused(format!("#cloud-config\nhostname: a\n{SETTINGS}"), "first line");
-    check_refused(format!("#!/bin/sh\ndate\n{SETTINGS}"), "it is a script");
+fn settings_that_cannot_be_applied_are_refused() {
     check_refused(format!("## template: jinja\n{SETTINGS}"), "has not rendered");
     check_refused("#provision\nnode.name = 'CI_MISSING_JINJA_VAR/a'", "does not exist");
     check_refused(b"#provision\nnode.name = 'caf\xe9'", "not UTF-8");
-
-    let message = String::from_utf8(multipart("B", &[("", b"#cloud-config\n")])).expect("text");
-    check_refused(format!("{message}{SETTINGS}"), "outside the MIME boundaries");
-    let without_blank_line = format!("--B\nContent-Type: text/plain\n{SETTINGS}--B--");
-    check_refused(message.replace("--B--", &without_blank_line), "no blank line");
 }
 
 #[test]
@@ -212,15 +184,10 @@ fn files_that_cannot_be_written_are_refused() {
     check_refused(format!("{document}write_files: []\n"), "it is not YAML");
     check_refused(document.replace("#cloud", "# cloud"), "its first line is neither");
     check_refused(format!("## template: jinja\n{document}"), "has not rendered");
-    for (right, wrong) in [("write_files", "write_file"), ("- ", ""), ("path", "name")] {
-        check_refused(document.replace(right, wrong), "in the list write_files");
-    }
     check_refused(with_file("contents: text"), "no content");
     check_refused(with_file("content: '?', encoding: b64"), "the given encoding");
     check_refused(with_file("source: { uri: 'file:///a' }"), "fetches a source");
     check_refused(with_file("content: a, append: true, defer: true"), "with defer");
-    let misnamed = with_file("content: 'profile = \"dev\"'").replace(".toml", ".conf");
-    check_refused(misnamed, "does not end in .toml");
 }
 
 #[test]
@@ -261,6 +228,7 @@ fn seed_with_nothing_for_holdfast_boots() {
     let texts = [
         "",
         "test",
+        "#provison\nstorage.quota = \"1GiB\"\n",
         "role=db\nzone=a\n",
         "# provisioning notes\n",
         "{\"ignition\": {}}",

@@ -120,16 +120,9 @@ pub(super) fn warn(image: &PreparedTarget, output: &Output) -> Result<(), Comman
             "other machines cannot reach the hosts of this image, because listen.client is on loopback".to_owned(),
         );
     }
-    if let Some(url) = exposure::open_listener(spec).filter(|_| spec.cluster == Cluster::Single) {
-        // [[clients]] turns TLS on only where nothing else sets its mode.
-        let has_mode = image.configuration.origins.contains_key("tls.mode");
-        let remedy = if has_mode {
-            "turns on TLS with client certificates"
-        } else {
-            "has [[clients]]"
-        };
+    if let Err(refusal) = exposure::refuse_open(spec) {
         warnings.push(format!(
-            "anybody on the network can write to {url} on a host of this image, unless its seed {remedy}"
+            "a host of this image does not start unless its seed changes this: {refusal}"
         ));
     }
     if spec.cluster == Cluster::Unset {
@@ -188,11 +181,6 @@ fn dropped_protections(parent: &Spec, image: &Spec) -> Vec<String> {
         dropped.push("starts a single member on a host without a seed (cluster.mode)".to_owned());
     }
     dropped.extend(protection::losses(parent, image).iter().map(ToString::to_string));
-    if let Some(url) = exposure::open_listener(image)
-        && exposure::open_listener(parent).is_none()
-    {
-        dropped.push(format!("lets anybody on the network write to {url} (listen.client)"));
-    }
     if !parent.clients.is_empty() && image.clients.is_empty() {
         dropped.push("has no users for applications (clients)".to_owned());
     }
