@@ -9,6 +9,7 @@ use etcd_types::page::PAGE_SIZE_RANGE;
 
 use crate::config::Spec;
 use crate::host::is_set_aside;
+use crate::paths::{CA_COPY_NAME, STORE_REQUEST_NAME};
 
 /// The state of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,10 +35,12 @@ pub(crate) fn data_state(data_dir: &Path, wal_dir: Option<&Path>) -> DataState {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return DataState::Empty,
         Err(_) => return DataState::Unreadable,
     };
-    // Ignore lost+found, which every new file system has, and the data of a replaced member that was moved aside.
+    // Ignore lost+found, which every new file system has, provision's files, and the data of a replaced member that was moved aside.
     let names: Vec<String> = entries
         .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
-        .filter(|name| name != "lost+found" && name != crate::paths::STORE_REQUEST_NAME && !is_set_aside(name))
+        .filter(|name| {
+            !["lost+found", STORE_REQUEST_NAME, CA_COPY_NAME].contains(&name.as_str()) && !is_set_aside(name)
+        })
         .collect();
     if names.iter().any(|name| name == "member") {
         let wal = wal_dir.map_or_else(|| data_dir.join("member/wal"), Path::to_owned);

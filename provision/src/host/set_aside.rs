@@ -32,7 +32,7 @@ pub(crate) fn set_aside(dir: &Path, inner: &str, seconds: u64) -> Result<Option<
 fn set_content_aside(dir: &Path, inner: &str, seconds: u64) -> Result<Option<PathBuf>, HostError> {
     let to = dir.join(format!("{inner}{SET_ASIDE_MARKER}{seconds}"));
     let entries = std::fs::read_dir(dir).map_err(file_error("read", dir.display()))?;
-    let stays = |name: &str| name == "lost+found" || is_set_aside(name);
+    let stays = |name: &str| name == "lost+found" || name == crate::paths::CA_COPY_NAME || is_set_aside(name);
     let mut names: Vec<_> = entries
         .filter_map(|entry| Some(entry.ok()?.file_name()))
         .filter(|name| !stays(&name.to_string_lossy()))

@@ -5,8 +5,8 @@ use std::path::Path;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::CertDir;
 use super::client::can_renew;
+use super::{CaCopy, CertDir};
 use crate::command::guard::{Consent, Loss};
 use crate::config::{Cluster, Spec, TlsMode};
 use crate::host::render::PKI_UNIT;
@@ -46,8 +46,12 @@ impl LostCa {
             return None;
         }
 
-        // A host that only now turns TLS on has neither the signer's unit nor such a backup. An image has no data.
         let has_bundle = dir.bundle_path().exists();
+        if !has_bundle && CaCopy::exists(spec) {
+            return None;
+        }
+
+        // A host that only now turns TLS on has neither the signer's unit nor such a backup. An image has no data.
         let has_data = spec.data_dir.as_path().join("member").exists();
         let has_had_ca = || Path::new(paths::UNIT_DIR).join(PKI_UNIT).exists() || read_recorded(spec).is_some();
         (has_bundle || (has_data && has_had_ca())).then(|| LostCa {

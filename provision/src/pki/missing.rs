@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::{CertDir, PkiError, issue_missing, renewal_reason};
+use super::{CaCopy, CertDir, PkiError, issue_missing, renewal_reason};
 use crate::clock;
 use crate::config::{Cluster, LeafRole, Spec, TlsMode};
 
@@ -48,7 +48,7 @@ pub(crate) fn missing_certificates(spec: &Spec, dir: &CertDir, host: &str, now: 
     Some(MissingCertificates {
         spec: Box::new(spec.clone()),
         host: host.to_owned(),
-        creates_ca: trust.is_none() && !dir.has_authority(),
+        creates_ca: trust.is_none() && !dir.has_authority() && !CaCopy::exists(spec),
         roles,
         inaccessible,
     })

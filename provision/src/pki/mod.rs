@@ -11,6 +11,7 @@
 mod application_dir;
 mod applications;
 mod authority;
+mod ca_copy;
 mod cert_dir;
 mod certificate_error;
 mod client;
@@ -45,6 +46,7 @@ pub(crate) use crate::host::clock_doubt::ClockReading;
 pub(crate) use application_dir::{ApplicationDir, ApplicationSettings, client_env};
 pub(crate) use applications::Applications;
 pub(crate) use authority::{CertificateAuthority, CertificateSpec};
+pub(crate) use ca_copy::CaCopy;
 pub(crate) use cert_dir::{CertDir, FileOwner};
 pub(crate) use certificate_error::CertificateError;
 pub(crate) use client::{JoinTarget, can_renew, check_signer, join, signer_address};

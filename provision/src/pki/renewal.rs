@@ -139,7 +139,7 @@ pub(crate) fn due_at(leaf: &LeafCertificate, tls: &Tls) -> i64 {
     leaf.not_after - (validity as f64 * (1.0 - tls.renew_at)).round() as i64
 }
 
-/// Creates the cluster's CA, unless this host already knows one.
+/// Creates the cluster's CA, unless this host already knows one, or its data disk has one.
 pub(crate) fn ensure_ca(dir: &CertDir, spec: &Spec, now: u64) -> Result<(), PkiError> {
     dir.create(false)?;
     if dir.trust()?.is_some() {
@@ -148,6 +148,8 @@ pub(crate) fn ensure_ca(dir: &CertDir, spec: &Spec, now: u64) -> Result<(), PkiE
     if dir.has_authority() {
         // The CA was copied to this host or created by an interrupted run, so only the bundle is missing.
         dir.write_bundle(dir.authority()?.pem())
+    } else if let Some(copy) = super::CaCopy::read(spec)? {
+        copy.install(dir)
     } else {
         init(dir, spec.token.as_str(), now).map(drop)
     }

@@ -41,6 +41,8 @@ pub const SERVER_BINARY: &str = "/usr/bin/holdfast";
 pub const DATA_DIR: &str = "/var/lib/holdfast";
 /// The file in the data directory that lets the server create a store, once.
 pub const STORE_REQUEST_NAME: &str = "create-store";
+/// The file in a single host's data directory with the copy of its CA, if that directory is a data disk.
+pub const CA_COPY_NAME: &str = "ca-copy.json";
 /// Files for the monitoring: rules and a dashboard.
 pub const SHARE_DIR: &str = "/usr/share/holdfast";
 /// Rules for Prometheus.

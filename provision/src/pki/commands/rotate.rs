@@ -67,7 +67,9 @@ pub(super) fn run(
     let mut deadline = clock::now() + arguments.wait.as_duration();
     let bar = output.bar(PHASE);
     loop {
-        match pki::advance_rotation(&cert_dir, spec, &host, clock::unix_seconds())? {
+        let progress = pki::advance_rotation(&cert_dir, spec, &host, clock::unix_seconds())?;
+        pki::CaCopy::update(spec)?;
+        match progress {
             RotationProgress::Reached(phase) => {
                 bar.clear();
                 let facts = json!({ "reached": phase });

@@ -83,10 +83,18 @@ pub(super) fn all(
         data_origin::record(&prepared.configuration.spec, Path::new(MAINTENANCE_DIR), output);
     }
 
-    let is_complete = match &status {
-        Some(status) => final_steps::execute(&mut prepared, &plan, status, request, output)?,
-        None => final_steps::skip(&mut plan, output)?,
+    let finished = match &status {
+        Some(status) => final_steps::execute(&mut prepared, &plan, status, request, output),
+        None => final_steps::skip(&mut plan, output),
     };
+    // Only a warning, because this run may be the remedy for a full disk.
+    if prepared.facts.is_live()
+        && let Err(error) = pki::CaCopy::update(&prepared.configuration.spec)
+    {
+        let text = format!("the copy of the CA on the data disk is not current: {error}");
+        output.log(StepStatus::Warning, "pki", &text, json!({}));
+    }
+    let is_complete = finished?;
 
     if request.starts_member() {
         compare_with_backups(&prepared.configuration.spec, request, output)?;
