@@ -16,6 +16,8 @@ const BAKED_MARKER: &str = "/var/lib/provision/baked";
 
 /// Says why the first boot has not applied the seed. It outlasts a reboot, like the seed itself.
 const SEED_REFUSAL: &str = "/var/lib/provision/seed.refused";
+/// Has the [`SeedOutcome`] of the latest attempt, in words.
+const SEED_OUTCOME: &str = "/var/lib/provision/seed.outcome";
 const UNIT: &str = "provision-first-boot.service";
 
 /// In an image: marks its settings as not being those of a host. The marker is recorded like a file that is no longer
@@ -30,6 +32,8 @@ pub(crate) fn mark_baked() -> Result<(), CommandError> {
     state
         .files
         .insert(BAKED_MARKER.to_owned(), Sha256Hex::of(text.as_bytes()));
+    // They would count as those of a store that a data disk brings.
+    state.protections = Some(Vec::new());
     Ok(write_state(&mut host, &state)?)
 }
 
@@ -46,6 +50,33 @@ pub(crate) fn is_pending() -> bool {
 /// Whether the first boot is at work now. If systemd does not say, it is not known to be.
 pub(crate) fn is_running() -> bool {
     is_pending() && systemd::unit_state(UNIT).as_deref() == Some("active")
+}
+
+/// What the first boot has done with the host's seed.
+#[derive(Clone, Copy)]
+pub(crate) enum SeedOutcome {
+    NotFound,
+    WithoutSettings,
+    Applied,
+    Refused,
+}
+
+pub(crate) fn record_seed_outcome(outcome: SeedOutcome) -> Result<(), HostError> {
+    let text = match outcome {
+        SeedOutcome::NotFound => "none was found",
+        SeedOutcome::WithoutSettings => "applied; it has no settings for Holdfast",
+        SeedOutcome::Applied => "applied, with its settings for Holdfast",
+        SeedOutcome::Refused => "not applied",
+    };
+    write(SEED_OUTCOME, text, 0o644)
+}
+
+/// For the console. `None` until the first boot has looked for a seed.
+pub(crate) fn seed_outcome() -> Option<String> {
+    match std::fs::read_to_string(SEED_OUTCOME) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        read => Some(read.unwrap_or_else(|error| format!("unknown: {error}"))),
+    }
 }
 
 pub(crate) fn record_seed_refusal(reason: &str) -> Result<(), HostError> {

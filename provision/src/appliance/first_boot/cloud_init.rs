@@ -15,6 +15,8 @@ use crate::output::Output;
 
 /// Exists if cloud-init has found a seed in this boot.
 const STATUS: &str = "/run/cloud-init/status.json";
+/// The data source that cloud-init uses if it could read no other.
+const FALLBACK: &str = "DataSourceNone";
 /// Exists once its last stage has ended.
 const RESULT: &str = "/run/cloud-init/result.json";
 const INSTANCE_DATA: &str = "/run/cloud-init/instance-data.json";
@@ -37,6 +39,11 @@ pub(super) fn has_run() -> bool {
     Path::new(STATUS).exists()
 }
 
+/// Whether cloud-init has read a seed in this boot.
+pub(super) fn has_data_source() -> bool {
+    status().is_ok_and(|status| status["v1"]["datasource"].as_str().is_some_and(|name| name != FALLBACK))
+}
+
 /// False in an image from another base, which keeps its own settings.
 pub(super) fn has_our_settings() -> bool {
     Path::new("/etc/cloud/cloud.cfg.d/10-holdfast.cfg").exists()
@@ -48,8 +55,17 @@ pub(super) fn stored_parts(name: &str) -> Vec<Part> {
         return Vec::new();
     }
 
+    let status = match status() {
+        Ok(status) => status,
+        Err(error) if name == "user-data" => {
+            return vec![Part::undecodable(format!("cannot read {STATUS}: {error}"))];
+        }
+        // One refusal is enough.
+        Err(_) => return Vec::new(),
+    };
+
     // On our base, cloud-init runs only if the machine has a data source. Its fallback then means that it could not read it.
-    if name == "user-data" && has_our_settings() && status()["v1"]["datasource"] == "DataSourceNone" {
+    if name == "user-data" && has_our_settings() && status["v1"]["datasource"] == FALLBACK {
         let why = format!("cloud-init could not read this machine's data source; see {LOG}, and reboot to try again");
         return vec![Part::undecodable(why)];
     }
@@ -154,13 +170,16 @@ pub(super) fn has_written(file: &SeedFile) -> bool {
     has_run() && is_listed && has_had_its_turn && !has_failed && Path::new(&file.path).exists()
 }
 
-fn status() -> Value {
-    serde_json::from_slice(&std::fs::read(STATUS).unwrap_or_default()).unwrap_or_default()
+fn status() -> std::io::Result<Value> {
+    Ok(serde_json::from_slice(&std::fs::read(STATUS)?)?)
 }
 
 /// The errors of the stages that precede the first boot.
 fn errors() -> Vec<String> {
-    let status = status();
+    let status = match status() {
+        Ok(status) => status,
+        Err(error) => return vec![format!("cannot read {STATUS}: {error}")],
+    };
     let lists = ["init-local", "init"].map(|stage| status["v1"][stage]["errors"].as_array());
     let errors = lists.into_iter().flatten().flatten().filter_map(Value::as_str);
     errors.map(str::to_owned).collect()

@@ -14,6 +14,7 @@ use crate::appliance::first_boot::google::read_google_seed;
 use crate::appliance::first_boot::seed_disk::read_seed;
 use crate::host::{HostError, file_error};
 use crate::paths;
+use crate::setup::first_boot_state::SeedOutcome;
 
 /// The size limit of a systemd credential. Real credentials are much shorter.
 const CREDENTIAL_BYTES_MAX: u64 = 256 << 10;
@@ -35,6 +36,8 @@ pub(super) struct BootInputs {
 /// From a disk labelled `cidata`, from another data source of cloud-init, or from Google's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Seed {
+    /// False if the host has none.
+    pub(super) is_found: bool,
     pub(super) user_data: SeedData,
     pub(super) vendor_data: SeedData,
     /// `local-hostname` of the metadata.
@@ -55,6 +58,18 @@ impl Seed {
     /// The data with its names. The later overrides the earlier.
     pub(super) fn data(&self) -> [(&'static str, &SeedData); 2] {
         [("vendor-data", &self.vendor_data), ("user-data", &self.user_data)]
+    }
+
+    /// What becomes of the seed, unless it is refused.
+    pub(super) fn outcome(&self) -> SeedOutcome {
+        let has_settings = |(_, data): &(&str, &SeedData)| !data.settings.is_empty() || !data.files.is_empty();
+        if self.data().iter().any(has_settings) {
+            SeedOutcome::Applied
+        } else if self.is_found {
+            SeedOutcome::WithoutSettings
+        } else {
+            SeedOutcome::NotFound
+        }
     }
 
     /// The files that the seed has for Holdfast.
@@ -118,10 +133,23 @@ fn find_seed() -> Result<Seed, HostError> {
     ];
     if let Some([user_data, vendor_data, meta_data, token, network]) = read_seed(names)? {
         let text = |data: Vec<u8>| String::from_utf8_lossy(&data).into_owned();
+        let meta_data = meta_data.map(text).unwrap_or_default();
+
+        // cloud-init then uses the data at that URL in place of the disk's.
+        let (user_data, vendor_data) = if yaml(&meta_data).is_ok_and(|keys| keys["seedfrom"].is_string()) {
+            fetched_data()
+        } else {
+            let mut own = interpret("user-data", user_data.as_deref().unwrap_or_default());
+            if user_data.is_none() {
+                own.problems.push("the disk has no file user-data".to_owned());
+            }
+            (own, interpret("vendor-data", &vendor_data.unwrap_or_default()))
+        };
         return Ok(Seed {
-            user_data: interpret("user-data", &user_data.unwrap_or_default()),
-            vendor_data: interpret("vendor-data", &vendor_data.unwrap_or_default()),
-            host_name: meta_data.map(text).as_deref().and_then(local_host_name),
+            is_found: true,
+            user_data,
+            vendor_data,
+            host_name: local_host_name(&meta_data),
             token: token.map(text),
             has_network_config: network.is_some(),
             is_from_cloud_init: false,
@@ -129,6 +157,7 @@ fn find_seed() -> Result<Seed, HostError> {
     }
     if let Some(metadata) = read_google_seed()? {
         return Ok(Seed {
+            is_found: true,
             user_data: interpret("user-data", metadata.user_data.unwrap_or_default().as_bytes()),
             host_name: metadata.name,
             token: metadata.token,
@@ -136,16 +165,35 @@ fn find_seed() -> Result<Seed, HostError> {
         });
     }
 
-    // OpenStack has a second, dynamic vendor data.
-    let stored = |name: &str| -> Vec<Part> { cloud_init::resolve(name, cloud_init::stored_parts(name)) };
-    let vendor_parts = [stored("vendor-data"), stored("vendor-data2")].concat();
+    let (user_data, vendor_data) = stored_data();
     Ok(Seed {
-        user_data: SeedData::new("user-data", &stored("user-data")),
-        vendor_data: SeedData::new("vendor-data", &vendor_parts),
+        is_found: cloud_init::has_data_source(),
+        user_data,
+        vendor_data,
         host_name: cloud_init::host_name(),
         is_from_cloud_init: true,
         ..Seed::default()
     })
+}
+
+/// The user data and the vendor data that cloud-init has received.
+fn stored_data() -> (SeedData, SeedData) {
+    // OpenStack has a second, dynamic vendor data.
+    let stored = |name: &str| -> Vec<Part> { cloud_init::resolve(name, cloud_init::stored_parts(name)) };
+    let vendor_parts = [stored("vendor-data"), stored("vendor-data2")].concat();
+    (
+        SeedData::new("user-data", &stored("user-data")),
+        SeedData::new("vendor-data", &vendor_parts),
+    )
+}
+
+/// The same for a disk whose metadata has `seedfrom`.
+fn fetched_data() -> (SeedData, SeedData) {
+    if cloud_init::has_data_source() {
+        return stored_data();
+    }
+    let unknown = Part::undecodable("cloud-init has not fetched it from the URL in seedfrom");
+    (SeedData::new("user-data", &[unknown]), SeedData::default())
 }
 
 fn interpret(name: &str, data: &[u8]) -> SeedData {

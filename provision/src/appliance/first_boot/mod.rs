@@ -21,6 +21,8 @@ mod cloud_config;
 mod cloud_init;
 mod cluster_seed;
 pub(super) mod console;
+mod default_clients;
+mod earlier_store;
 mod early;
 mod enrollment;
 pub(crate) mod google;
@@ -43,9 +45,12 @@ use clap::Args;
 
 use crate::appliance::first_boot::hostname::set_host_name;
 use crate::appliance::seed::SeedDocument;
+use crate::applications::{authentication, single_host};
 use crate::checks::preflight;
-use crate::command::CommandError;
-use crate::config::{Cluster, Spec, TimeSpan};
+use crate::client::{MemberAddress, MemberClient};
+use crate::clock;
+use crate::command::{CommandError, Hint, ShellCommand};
+use crate::config::{Cluster, Spec, TimeSpan, exposure};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration, lock_host, prepare};
@@ -54,8 +59,9 @@ use crate::membership::JoinMode;
 use crate::membership::host::{self, MembershipArguments};
 use crate::output::Output;
 use crate::paths::{self, SERVER_UNIT};
+use crate::pki::{self, CaCopy, CertDir};
 use crate::setup::execute::request_store;
-use crate::setup::first_boot_state::{self, accept_baked_settings, clear_announcement, mark_done, write};
+use crate::setup::first_boot_state::{self, SeedOutcome, accept_baked_settings, clear_announcement, mark_done, write};
 use crate::setup::plan::Goal;
 use crate::setup::{self, observe::store};
 use crate::setup::{Request, converge, summary};
@@ -65,7 +71,7 @@ use enrollment::{Enrolled, confirm, enroll};
 use identity::{Identity, LOCAL_FILES, identify, is_further_part};
 use inputs::{BootInputs, read_boot_inputs};
 use seed::{apply_seed, authorize_keys_of_refused_seed};
-use tuning::{forget_quota, tune};
+use tuning::{forget_quota, take_back_clients, tune};
 
 /// How long the initial members of a cluster wait for each other: hosts may be created one after the other.
 const BOOTSTRAP_TIMEOUT: TimeSpan = TimeSpan::from_secs(24 * 3600);
@@ -90,12 +96,19 @@ pub(crate) fn run(
         Ok(applied) => applied,
         Err(error) => {
             first_boot_state::record_seed_refusal(&error.to_string())?;
+            first_boot_state::record_seed_outcome(SeedOutcome::Refused)?;
             announce_failure("its seed or credentials", &error)?;
             return Err(error);
         }
     };
     first_boot_state::clear_seed_refusal()?;
-    let (mut spec, is_baked_config) = match configuration(global, WhenMissing::Refuse) {
+    take_back_clients(global)?;
+    let configuration_result = configuration(global, WhenMissing::Refuse);
+    first_boot_state::record_seed_outcome(match inputs.seed.outcome() {
+        SeedOutcome::Applied if configuration_result.is_err() => SeedOutcome::Refused,
+        outcome => outcome,
+    })?;
+    let (mut spec, is_baked_config) = match configuration_result {
         Ok(configuration) => {
             image_defaults::report_overridden(&configuration, output);
             (configuration.spec, configuration.drop_ins.is_empty())
@@ -215,10 +228,12 @@ fn start_as_baked(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
 
     // No plan can be executed, so the server starts with the files that the image has.
     let _lock = lock_host(global)?;
+    let spec = prepared.configuration.spec.clone();
+    exposure::refuse_open(&spec)?;
     store::check_start(&prepared, None)?;
     store::check_backups(&prepared, output)?;
     // An operator may have started the server since a failed attempt.
-    if !prepared.facts.unit(SERVER_UNIT).active && !preflight::passes(&prepared.configuration.spec, output)? {
+    if !prepared.facts.unit(SERVER_UNIT).active && !preflight::passes(&spec, output)? {
         return Ok(Exit::CheckFailed);
     }
     forget_quota()?;
@@ -230,7 +245,18 @@ fn start_as_baked(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     if !store::exists(&prepared) {
         request_store(&mut prepared.host, &prepared.desired.data_dir)?;
     }
+    let certificates = CertDir::for_host(&spec.tls);
+    if let Some(missing) = pki::missing_certificates(&spec, &certificates, &pki::host_name(), clock::unix_seconds()) {
+        missing.issue()?;
+    }
     prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Start)?;
+
+    if !spec.clients.is_empty() {
+        single_host::execute(&spec, Some(&[]), output)?;
+    } else if spec.requires_users() {
+        authentication::enable(&MemberClient::connect(&MemberAddress::local(&spec))?)?;
+    }
+    CaCopy::update(&spec)?;
     Ok(Exit::Done)
 }
 
@@ -282,7 +308,17 @@ fn bootstrap(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandE
         ends_first_boot: false,
         ..Request::bootstrap(BOOTSTRAP_TIMEOUT.as_duration())
     };
-    let outcome = converge(global, &request, output)?;
+    let outcome = converge(global, &request, output).map_err(|error| error.map_hints(for_operator))?;
     summary::show(&outcome, output);
     Ok(outcome.exit())
+}
+
+/// A refusal advises the same command with a flag for consent. Only `bootstrap` has such flags, and it also completes the
+/// first boot.
+fn for_operator(mut hint: Hint) -> Hint {
+    let rename = |word: &String| if word == "first-boot" { "bootstrap" } else { word }.to_owned();
+    hint.command = hint
+        .command
+        .map(|command| ShellCommand::from_words(command.words().iter().map(rename).collect()));
+    hint
 }

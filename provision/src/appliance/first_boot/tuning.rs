@@ -1,7 +1,8 @@
-//! Fits a new host to its machine: the kernel settings of `check --fix`, and the default quota.
+//! Fits a new host to its machine: the kernel settings of `check --fix`, the default quota, and the applications.
 
 use std::path::Path;
 
+use super::{default_clients, earlier_store};
 use crate::checks::preflight::{FixMode, run_fixes};
 use crate::command::{CommandError, Failure};
 use crate::config::{ByteSize, Cluster};
@@ -15,11 +16,27 @@ use crate::{checks, paths};
 /// The file with the quota, in [`paths::IMAGE_LAYERS`]. Its name sorts first, so that every other file overrides it.
 const QUOTA_FILE: &str = "00-machine.toml";
 
-/// Tunes the host, unless it is set up already, perhaps by an operator after a failed first boot. In an image, the
-/// server's unit is disabled.
+/// Whether the host is set up already, perhaps by an operator after a failed first boot. In an image, the server's unit
+/// is disabled.
+fn is_set_up() -> Result<bool, HostError> {
+    Ok(RealHost::open(None)?.unit(paths::SERVER_UNIT)?.enabled)
+}
+
+/// Removes the applications that an earlier attempt has added. They may contradict settings that were changed since.
+pub(super) fn take_back_clients(global: &GlobalArguments) -> Result<(), CommandError> {
+    if default_clients::were_added() {
+        let _lock = lock_host(global)?;
+        if !is_set_up()? {
+            default_clients::forget()?;
+        }
+    }
+    Ok(())
+}
+
+/// Tunes the host, unless it is set up already.
 pub(super) fn tune(global: &GlobalArguments, output: &Output) -> Result<(), CommandError> {
     let _lock = lock_host(global)?;
-    if RealHost::open(None)?.unit(paths::SERVER_UNIT)?.enabled {
+    if is_set_up()? {
         return Ok(());
     }
     // The machine or the configuration may have changed since an earlier attempt.
@@ -27,6 +44,8 @@ pub(super) fn tune(global: &GlobalArguments, output: &Output) -> Result<(), Comm
     let configuration = configuration(global, WhenMissing::Refuse)?;
     let spec = &configuration.spec;
     attach_data_disk(spec)?;
+    default_clients::add(&configuration)?;
+
     let measured = checks::measure_machine(spec);
     let fixes = checks::fixes(spec, &measured, &checks::evaluate(spec, &measured));
     if !fixes.is_empty()
@@ -47,7 +66,9 @@ pub(super) fn tune(global: &GlobalArguments, output: &Output) -> Result<(), Comm
             paths::CONFIG_FILE
         ));
     }
-    Ok(())
+
+    // Last, so that an operator who continues with `provision bootstrap` finds the host tuned.
+    earlier_store::refuse_change_of_access(spec)
 }
 
 /// Returns to the default quota.

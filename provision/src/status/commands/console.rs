@@ -12,7 +12,8 @@ use provision_base::subprocess::Subprocess;
 use sha2::{Digest, Sha256};
 
 use super::greet;
-use crate::command::CommandError;
+use crate::command::{CommandError, shell_command};
+use crate::config::{HttpUrl, Spec, TlsMode};
 use crate::exit_code::Exit;
 use crate::host::HostError;
 use crate::host::addresses::network_addresses;
@@ -84,12 +85,15 @@ fn identity() -> Vec<String> {
 }
 
 fn state(global: &GlobalArguments, is_first_boot: bool) -> Vec<String> {
-    let mut lines = Vec::new();
+    let mut lines = Vec::from_iter(first_boot_state::seed_outcome().map(|seed| format!("{:<10} {seed}", "Seed")));
     if !is_first_boot {
-        let configuration = configuration(global, WhenMissing::Refuse).ok();
-        let urls = configuration.and_then(|configuration| summary::client_urls(&configuration.spec));
-        lines.extend(urls.map(|urls| format!("{:<10} {urls}", "Clients")));
+        let spec = configuration(global, WhenMissing::Refuse).ok().map(|found| found.spec);
+        let urls = spec.as_ref().and_then(summary::client_urls);
+        lines.extend(urls.as_ref().map(|urls| format!("{:<10} {urls}", "Clients")));
         lines.extend(greet::summary(global));
+        if let (Some(spec), Some(urls)) = (spec, urls) {
+            lines.extend(access(&spec, &urls, has_root_key()));
+        }
     } else if !Path::new(paths::MOTD_FILE).exists() {
         lines.push("This host is being set up.".to_owned());
     }
@@ -104,6 +108,38 @@ fn state(global: &GlobalArguments, is_first_boot: bool) -> Vec<String> {
         lines.extend(message.lines().map(str::to_owned));
     }
     lines
+}
+
+/// How to use the first application from another machine. Anybody may look at the screen, so it shows no prefix of a key.
+fn access(spec: &Spec, url: &str, has_root_key: bool) -> Vec<String> {
+    let (Some(client), Ok(url), TlsMode::ClusterCa) = (spec.clients.first(), url.parse::<HttpUrl>(), spec.tls.mode)
+    else {
+        return Vec::new();
+    };
+    let name = &client.name;
+    let source = format!("root@{}:{}/{name}", url.host(), paths::CLIENTS_DIR);
+    let may_write_all = client.kubernetes || client.write.iter().any(String::is_empty);
+    let example = if may_write_all { "put hello world" } else { "get KEY" };
+
+    let introduction = if has_root_key {
+        "To use the store from another machine:"
+    } else {
+        "Root has no SSH key. Create the host again with a seed that has one, or reboot it with the systemd credential \
+         ssh.authorized_keys.root. Then:"
+    };
+    vec![
+        String::new(),
+        introduction.to_owned(),
+        format!("  {}", shell_command!["scp", "-r", source, "."]),
+        format!("  . {name}/client.env; holdfast {example}"),
+    ]
+}
+
+fn has_root_key() -> bool {
+    match fs::read(paths::ROOT_KEYS) {
+        Ok(keys) => !keys.trim_ascii().is_empty(),
+        Err(error) => error.kind() != std::io::ErrorKind::NotFound,
+    }
 }
 
 /// The fingerprint of a public key, as `ssh` prints it.
@@ -147,6 +183,21 @@ mod tests {
             .text();
         let public_key = fs::read_to_string(dir.path().join("key.pub")).expect("the public key");
         assert_eq!(fingerprint(&public_key).as_deref(), listed.split(' ').nth(1));
+    }
+
+    #[test]
+    fn screen_shows_how_to_get_the_files_and_no_prefix() {
+        let shown = |prefix: &str, url: &str, has_root_key| {
+            let spec = crate::config::parse(&format!("clients = [{{ name = 'app', write = ['{prefix}'] }}]"), None);
+            issue_text(&access(&spec.expect("valid"), url, has_root_key))
+        };
+        let commands =
+            "  scp -r root@10.0.0.1:/etc/holdfast/clients/app .\n  . app/client.env; holdfast put hello world\n";
+        assert!(shown("", "https://10.0.0.1:2379", true).contains(&format!("another machine:\n{commands}")));
+
+        let text = shown("/secret/", "https://[fd00::1]:2379", false);
+        assert!(text.contains("no SSH key") && !text.contains("secret"), "{text}");
+        assert!(text.contains("'root@[fd00::1]:/etc/holdfast/clients/app'"), "{text}");
     }
 
     #[test]
