@@ -56,7 +56,7 @@ mention-optimised = $(if $(filter debug,$(QUICK_BUILD)),printf '%s\n' '' \
     '  make $(1)-stop && make dist && make BUILD=published $(1)',:)
 
 .PHONY: appliance
-appliance: ## Bake the single-node image, boot it, put and get a key through it
+appliance: ## Bake the single-node image, boot it, put and get a key through it; SEED=FILE gives it a seed
 	@$(MAKE) BUILD=$(QUICK_BUILD) booted-image
 	@$(call mention-optimised,appliance)
 
@@ -64,7 +64,7 @@ IMAGE = $(IMAGES)/holdfast-single.qcow2
 
 .PHONY: booted-image
 booted-image: image
-	@$(PROVISION) image start $(IMAGE)
+	@$(PROVISION) image start $(IMAGE) $(if $(SEED),--seed $(SEED))
 
 # $(call stop-guests,SUBCOMMAND,WHAT) uses the newest build, because an older one may lack the subcommand.
 stop-guests = program=$$(ls -t $(CARGO_TARGET_DIR)/{trial,release,debug}/provision 2>/dev/null | head -n 1 || true); \

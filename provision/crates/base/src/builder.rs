@@ -30,7 +30,7 @@ pub enum BuilderCommand {
     Build(BuildArguments),
     /// Boot an image and test it, without modifying the file
     Test(TestArguments),
-    /// Start an image as a persistent appliance, and put and get a key to check it
+    /// Start an image as a persistent appliance, fetch its client files, and put and get a key with them
     Start(StartArguments),
     /// Stop the appliance and keep its disk
     Stop(StopArguments),
@@ -200,6 +200,9 @@ pub struct StartArguments {
     /// The appliance's directory.
     #[command(flatten)]
     pub place: StopArguments,
+    /// The seed for its first boot: user data, such as a file that begins with #provision, or a seed disk
+    #[arg(long, value_name = "FILE")]
+    pub seed: Option<PathBuf>,
     /// Put and get the key with this etcdctl instead of holdfast
     #[arg(long, value_name = "FILE")]
     pub etcdctl: Option<PathBuf>,
@@ -214,7 +217,7 @@ pub struct StartArguments {
 /// Arguments of `image stop`.
 #[derive(Debug, Args)]
 pub struct StopArguments {
-    /// Directory for the appliance's disk, SSH key and logs
+    /// Directory for the appliance's disk, SSH key, client files and logs
     #[arg(long, value_name = "DIR", default_value = DEFAULT_APPLIANCE_DIR)]
     pub folder: PathBuf,
 }

@@ -18,6 +18,7 @@ pub mod package_manager;
 pub mod paths;
 pub mod progress;
 pub mod schema;
+pub mod seed_disk;
 pub mod size;
 pub mod subprocess;
 pub mod text;

@@ -1,15 +1,12 @@
-//! Makes a NoCloud disk: a FAT file system with the label `CIDATA`.
+//! Makes the seed disk of a cluster's host.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use provision_base::subprocess::Subprocess;
+use provision_base::seed_disk;
 
 use crate::host::{HostError, file_error};
-
-/// 1 MiB, in sectors, heads and sectors per track: four times the longest user data.
-const GEOMETRY: [&str; 6] = ["-T", "2048", "-h", "2", "-s", "32"];
 
 /// The content of the disk of host `name`. Works in the directory `scratch`, which it creates and removes.
 pub(super) fn make_disk(scratch: &Path, name: &str, user_data: &str) -> Result<Vec<u8>, HostError> {
@@ -28,12 +25,7 @@ fn format_and_fill(dir: &Path, name: &str, user_data: &str) -> Result<Vec<u8>, H
         let path = dir.join(file);
         std::fs::write(&path, text).map_err(file_error("write", path.display()))?;
     }
-    let mtools = |program: &'static str| Subprocess::new(program).dir(dir).args(["-i", "disk"]);
-    mtools("mformat")
-        .args(GEOMETRY)
-        .args(["-C", "-v", "CIDATA", "::"])
-        .run()?;
-    mtools("mcopy").args(["user-data", "meta-data", "::"]).run()?;
-    let disk = dir.join("disk");
+    seed_disk::make(dir)?;
+    let disk = dir.join(seed_disk::FILE_NAME);
     std::fs::read(&disk).map_err(file_error("read", disk.display()))
 }

@@ -18,8 +18,9 @@ use crate::support::architecture::Architecture;
 use crate::support::digest;
 use crate::support::error::{ImageError, file_error};
 use crate::support::lock::DirLock;
+use crate::support::sudo::create_private_dir;
+use crate::vm::client_files::{Access, ClientFiles};
 use crate::vm::guest::{Guest, KvClient, SshKey, Transcript};
-use crate::vm::health;
 use crate::vm::machine::make_overlay;
 use crate::vm::machine::{Firmware, Machine, MachinePlan, PortForward, free_port, skip_speed_checks};
 use provision_base::builder::AcceleratorChoice;
@@ -39,6 +40,8 @@ const SSH_PORT: u16 = 22;
 const TRANSCRIPT: &str = "transcript.txt";
 /// The key that is written during the first boot and read during the second.
 const KEY: &str = "image-trial/key";
+/// The key that a client without a certificate tries to write.
+const STRANGERS_KEY: &str = "image-trial/stranger";
 const VALUE: &str = "kept on the disk";
 /// The number of CPUs of a guest, as in the smallest cloud instance types suitable for a server.
 const CPUS: u8 = 2;
@@ -69,6 +72,7 @@ pub(crate) fn run(plan: &BootTestPlan) -> Result<TestReport, ImageError> {
         let remedy = Hint::run("make it with", shell_command!["provision", "image", "build"]);
         return Err(ImageError::missing("image", &plan.image, remedy));
     }
+    create_private_dir(&plan.work)?;
     let _lock = DirLock::acquire(&plan.work)?;
     let mut test = BootTest::prepare(plan)?;
     test.check_image_size();
@@ -239,15 +243,12 @@ impl<'a> BootTest<'a> {
             self.boot("bios", disk, Firmware::Bios, customize)
         });
         let mut started = self.record_start("bios", started)?;
-        let first_get = self.first_get(&mut started, "boots and serves a get")?;
+        let (access, first_get) = self.first_get(&mut started, "boots and serves a get")?;
         self.report.figures.first_get_seconds = Some(first_get.elapsed.as_secs_f64());
         self.report.figures.first_get_work_seconds = Some(first_get.cpu_time.as_secs_f64());
         self.check_boot_time(first_get);
-        self.put_and_get(&started);
-        if !self.log_in(&mut started) {
-            return None;
-        }
-        self.wait_for_first_boot(&mut started)?;
+        self.put_and_get(&started, &access);
+        self.try_strangers(&started, &access);
         self.check_in_guest(&started);
         self.check_maintenance_services(&started);
         self.power_off(started)
@@ -265,16 +266,11 @@ impl<'a> BootTest<'a> {
         let Some(mut started) = self.record_start("uefi", started) else {
             return;
         };
-        let Some(second_get) = self.first_get(&mut started, "reboots and serves a get") else {
+        let Some((access, second_get)) = self.first_get(&mut started, "reboots and serves a get") else {
             return;
         };
         self.report.figures.second_get_seconds = Some(second_get.elapsed.as_secs_f64());
-        self.run_case(started.part, "the value is still there", || {
-            expect_value(&started.client)
-        });
-        if !self.log_in(&mut started) {
-            return;
-        }
+        self.run_case(started.part, "the value is still there", || expect_value(&access));
         self.run_case(
             started.part,
             "systemctl is-system-running after the second boot",
@@ -323,32 +319,31 @@ impl<'a> BootTest<'a> {
         }
     }
 
-    fn first_get(&mut self, started: &mut RunningGuest, name: &str) -> Option<BootTime> {
-        let RunningGuest {
-            part,
-            machine,
-            client_port,
-            client,
-            start_time,
-            ..
-        } = started;
-        let (part, port, start_time) = (*part, *client_port, *start_time);
-        let step = Step::start(part, "Starting the virtual machine");
+    /// Waits over SSH, and gets a key with the files that the guest has for its clients.
+    fn first_get(&mut self, started: &mut RunningGuest, name: &str) -> Option<(Access, BootTime)> {
+        let step = Step::start(started.part, "Starting the virtual machine");
         let limit = self.accelerator.boot_timeout();
-        let got = machine
-            .wait(&step, "the server answered /health", limit, || {
-                health::is_healthy(port).then_some(())
-            })
-            .and_then(|()| client.get(KEY));
+        let fetch = || ClientFiles::fetch(&started.guest, limit);
+        let got = started
+            .machine
+            .wait(&step, "the server was ready", limit, fetch)
+            .and_then(|files| {
+                let access = files?.install(&self.work.join("clients"), &self.plan.etcdctl, started.client_port)?;
+                access.client.get(&format!("{}{KEY}", access.prefix))?;
+                Ok(access)
+            });
         let took = BootTime {
-            elapsed: start_time.elapsed(),
-            cpu_time: machine.cpu_time(),
+            elapsed: started.start_time.elapsed(),
+            cpu_time: started.machine.cpu_time(),
         };
-        let responded = got.is_ok();
         step.finish(&got);
-        let result = got.map(|_| format!("after {:.1} s", took.elapsed.as_secs_f64()));
-        self.record_result(part, name, start_time, result);
-        responded.then_some(took)
+
+        let (access, result) = match got {
+            Ok(access) => (Some(access), Ok(format!("after {:.1} s", took.elapsed.as_secs_f64()))),
+            Err(error) => (None, Err(error)),
+        };
+        self.record_result(started.part, name, started.start_time, result);
+        Some((access?, took))
     }
 
     fn check_boot_time(&mut self, took: BootTime) {
@@ -357,11 +352,57 @@ impl<'a> BootTest<'a> {
         self.run_case("budget", "the boot is within its time budget", || result);
     }
 
-    fn put_and_get(&mut self, started: &RunningGuest) {
+    fn put_and_get(&mut self, started: &RunningGuest, access: &Access) {
         self.run_case(started.part, "etcdctl puts and gets", || {
-            started.client.put(KEY, VALUE)?;
-            expect_value(&started.client)
+            access.client.put(&format!("{}{KEY}", access.prefix), VALUE)?;
+            expect_value(access)
         });
+    }
+
+    /// A store is closed to clients without a certificate, unless its settings accept them.
+    fn try_strangers(&mut self, started: &RunningGuest, access: &Access) {
+        let strangers = KvClient::strangers(&self.plan.etcdctl, started.client_port);
+        let (key, strangers_key) = (
+            format!("{}{KEY}", access.prefix),
+            format!("{}{STRANGERS_KEY}", access.prefix),
+        );
+        if access.is_open_by_choice {
+            self.run_case(started.part, "the settings accept strangers", || {
+                let is_served = strangers.iter().any(|stranger| stranger.get(&key).is_ok());
+                // With TLS, the setting alone opens nothing.
+                if !is_served && access.client.endpoint().starts_with("http:") {
+                    return Err(failed(
+                        access.client.endpoint(),
+                        "refuses a client without a certificate",
+                    ));
+                }
+                Ok(if is_served { "served" } else { "refused by TLS" }.to_owned())
+            });
+            return;
+        }
+
+        // etcdctl retries a refused connection until its timeout, so the attempts run side by side.
+        let served: Vec<&str> = std::thread::scope(|scope| {
+            let attempts = strangers.each_ref().map(|stranger| {
+                let read = scope.spawn(|| stranger.get(&key).is_ok());
+                let write = scope.spawn(|| stranger.put(&strangers_key, VALUE).is_ok());
+                [read, write].map(|attempt| (stranger.endpoint(), attempt))
+            });
+            let attempts = attempts.into_iter().flatten();
+            attempts
+                .filter_map(|(endpoint, attempt)| attempt.join().expect("it does not panic").then_some(endpoint))
+                .collect()
+        });
+        self.run_case(
+            started.part,
+            "a stranger is refused, with and without TLS",
+            || match served.first() {
+                Some(endpoint) => Err(failed(endpoint, "serves a client without a certificate")),
+                // The server responds, so the attempts have not just timed out.
+                None if access.client.get(&strangers_key)?.is_empty() => Ok("neither read nor written".to_owned()),
+                None => Err(failed(&strangers_key, "was written by a client without a certificate")),
+            },
+        );
     }
 
     /// Waits for SSH, which may come up after the server.
@@ -526,8 +567,8 @@ fn virtual_size(image: &Path) -> Result<u64, ImageError> {
         .ok_or_else(|| ImageError::invalid(image, "qemu-img does not report its size"))
 }
 
-fn expect_value(client: &KvClient) -> Result<String, ImageError> {
-    let value = client.get(KEY)?;
+fn expect_value(access: &Access) -> Result<String, ImageError> {
+    let value = access.client.get(&format!("{}{KEY}", access.prefix))?;
     if value == VALUE {
         Ok(value)
     } else {

@@ -48,6 +48,11 @@ pub(crate) enum ImageError {
         log: PathBuf,
         tail: String,
     },
+    /// A guest has reported this, in its own words.
+    #[error("the guest's first boot has failed:\n{reason}")]
+    FirstBoot { reason: String },
+    #[error("the guest does not serve: {reason}")]
+    NotServing { reason: String },
     /// Checks of the built image failed.
     #[error("{image}: {failed} of {total} checks failed: {names}")]
     Verification {

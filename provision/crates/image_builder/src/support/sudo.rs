@@ -4,7 +4,7 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::os::unix::fs::lchown;
+use std::os::unix::fs::{PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
 use crate::support::error::{ImageError, file_error};
@@ -36,4 +36,13 @@ pub(crate) fn create_dir_for_caller(dir: &Path) -> Result<(), ImageError> {
         }
     }
     Ok(())
+}
+
+/// Like [`create_dir_for_caller`], but only the caller can enter a new `dir`.
+pub(crate) fn create_private_dir(dir: &Path) -> Result<(), ImageError> {
+    if dir.is_dir() {
+        return Ok(());
+    }
+    create_dir_for_caller(dir)?;
+    fs::set_permissions(dir, PermissionsExt::from_mode(0o700)).map_err(file_error("set the mode of", dir))
 }

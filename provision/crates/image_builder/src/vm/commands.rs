@@ -31,17 +31,17 @@ pub(crate) fn start(arguments: &StartArguments, output: &Output) -> Result<(), I
         accelerator: arguments.accelerator,
         memory_mib: arguments.memory,
     };
-    let appliance = appliance::start(&plan)?;
-    let client = Path::new(".").join(relative(&plan.client));
+    let appliance = appliance::start(&plan, arguments.seed.as_deref())?;
+    let [client, client_env] = [&plan.client, &appliance.client_env].map(|path| Path::new(".").join(relative(path)));
     let (endpoint, log_in) = (&appliance.endpoint, &appliance.log_in);
     output.line(&format!(
-        "\nThe appliance is running.\n\
-         \x20 read a key {} get hello --endpoints {endpoint}\n\
-         \x20 health     curl {endpoint}/health\n\
+        "\nThe appliance is running at {endpoint}.\n\
+         \x20 use it     {}; {}\n\
          \x20 log in     {log_in}\n\
          \x20 stop it    {}\n\
          \x20 its disk   {}",
-        client.display(),
+        shell_command![".", client_env.display()],
+        shell_command![client.display(), "get", appliance.key],
         plan.stop_command,
         appliance.vm.disk.display()
     ));

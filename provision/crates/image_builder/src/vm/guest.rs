@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use provision_base::hint::Hint;
-use provision_base::subprocess::{CommandOutput, Subprocess};
+use provision_base::subprocess::{CommandOutput, Subprocess, SubprocessError};
 use provision_base::text::shell_quote;
 
 use crate::support::error::{ImageError, file_error};
@@ -116,6 +116,11 @@ impl Guest {
         Ok(outcome)
     }
 
+    /// Like [`Guest::run_unchecked`], for a command that prints secrets, which must stay out of the transcript.
+    pub(crate) fn run_unlogged(&self, command: &[&str], timeout: Duration) -> Result<CommandOutput, SubprocessError> {
+        self.ssh(command).timeout(timeout).run_unchecked()
+    }
+
     /// The output of a command, or `None` if it fails or the guest is not reachable yet.
     pub(crate) fn try_text(&self, command: &[&str]) -> Option<String> {
         let outcome = self.ssh(command).timeout(LOGIN_TIMEOUT).run_unchecked().ok()?;
@@ -159,6 +164,8 @@ impl Guest {
         Subprocess::new("ssh")
             .args(["-F", "/dev/null", "-o", "BatchMode=yes", "-o", "ConnectTimeout=20"])
             .args(["-o", "IdentityAgent=none", "-o", "ServerAliveInterval=30"])
+            // The default key exchange costs an emulated guest seconds.
+            .args(["-o", "KexAlgorithms=curve25519-sha256"])
             .args(self.ssh_arguments())
             .arg(words.join(" "))
     }
@@ -169,26 +176,50 @@ impl Guest {
 pub(crate) struct KvClient {
     program: PathBuf,
     endpoint: String,
-    /// Directory with `ca.crt`, `client.crt` and `client.key`, for a server with TLS.
-    certificates: Option<PathBuf>,
+    /// The shell commands that set its variables.
+    setup: String,
 }
 
 impl KvClient {
+    /// Creates a client without TLS.
     pub(crate) fn new(program: &Path, port: u16) -> Self {
+        let endpoint = format!("http://127.0.0.1:{port}");
         Self {
             program: program.to_owned(),
-            endpoint: format!("http://127.0.0.1:{port}"),
-            certificates: None,
+            setup: client_variables(&endpoint, Path::new(""), |_| false),
+            endpoint,
         }
     }
 
-    /// Creates a client for a server that requires client certificates.
+    /// Creates a client with the files `ca.crt`, `client.crt` and `client.key` in `certificates`.
     pub(crate) fn with_tls(program: &Path, port: u16, certificates: &Path) -> Self {
+        let endpoint = format!("https://127.0.0.1:{port}");
         Self {
             program: program.to_owned(),
-            endpoint: format!("https://127.0.0.1:{port}"),
-            certificates: Some(certificates.to_owned()),
+            setup: client_variables(&endpoint, certificates, |_| true),
+            endpoint,
         }
+    }
+
+    /// Creates a client that sources a `client.env` for this endpoint, as a user would.
+    pub(crate) fn sourcing(program: &Path, endpoint: String, client_env: &Path) -> Self {
+        Self {
+            program: program.to_owned(),
+            endpoint,
+            setup: format!(". {}\n", shell_quote(&client_env.to_string_lossy())),
+        }
+    }
+
+    /// The clients of a stranger, who has no certificate: one without TLS, and one that trusts any server.
+    pub(crate) fn strangers(program: &Path, port: u16) -> [Self; 2] {
+        let endpoint = format!("https://127.0.0.1:{port}");
+        let variables = client_variables(&endpoint, Path::new(""), |_| false);
+        let trusting = Self {
+            program: program.to_owned(),
+            endpoint,
+            setup: variables + "export ETCDCTL_INSECURE_SKIP_TLS_VERIFY=true\n",
+        };
+        [Self::new(program, port), trusting]
     }
 
     pub(crate) fn member_id(&self) -> Result<u64, ImageError> {
@@ -217,19 +248,31 @@ impl KvClient {
     }
 
     fn request(&self, arguments: &[&str]) -> Subprocess {
-        let mut tool = Subprocess::new(&self.program).env("ETCDCTL_API", "3").args(arguments);
-        if let Some(dir) = &self.certificates {
-            for (flag, name) in [
-                ("--cacert", "ca.crt"),
-                ("--cert", "client.crt"),
-                ("--key", "client.key"),
-            ] {
-                tool = tool.arg(flag).arg(dir.join(name));
-            }
-        }
-        tool.args(["--endpoints", &self.endpoint, "--command-timeout=20s"])
+        // The caller's shell may have the variables of another store.
+        Subprocess::new("sh")
+            .without_variables("ETCDCTL_")
+            .args(["-ec", &format!("{}ETCDCTL_API=3 exec \"$@\"", self.setup), "sh"])
+            .arg(&self.program)
+            .args(arguments)
+            .arg("--command-timeout=20s")
             .timeout(REQUEST_TIMEOUT)
     }
+}
+
+/// A script with the variables for holdfast and etcdctl. `has_file` says which of the certificates are in `dir`.
+pub(crate) fn client_variables(endpoint: &str, dir: &Path, has_file: impl Fn(&str) -> bool) -> String {
+    let mut script = format!("export ETCDCTL_ENDPOINTS={endpoint}\n");
+    for (variable, name) in [("CACERT", "ca.crt"), ("CERT", "client.crt"), ("KEY", "client.key")] {
+        script += &if has_file(name) {
+            format!(
+                "export ETCDCTL_{variable}={}\n",
+                shell_quote(&dir.join(name).to_string_lossy())
+            )
+        } else {
+            format!("unset ETCDCTL_{variable}\n")
+        };
+    }
+    script
 }
 
 /// Returns the given etcdctl, or else the etcdctl under the project's `target` directory, or else the etcdctl in PATH.

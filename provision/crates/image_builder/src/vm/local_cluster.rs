@@ -17,7 +17,8 @@ use crate::support::accelerator::Accelerator;
 use crate::support::architecture::Architecture;
 use crate::support::error::{ImageError, file_error};
 use crate::support::lock::DirLock;
-use crate::vm::appliance::{AppliancePlan, smoke_test};
+use crate::support::sudo::create_private_dir;
+use crate::vm::appliance::{AppliancePlan, KEY, smoke_test};
 use crate::vm::guest::{KvClient, SshKey};
 use crate::vm::local_vm::{LocalVm, choose_accelerator, disk_path, ensure_disk, power_off};
 use crate::vm::machine::{ExtraDisk, Firmware, MachinePlan, PrivateNetwork, free_port};
@@ -76,6 +77,7 @@ pub(crate) fn start(plan: &AppliancePlan, provisioner: &Path) -> Result<LocalClu
         );
         return Err(ImageError::missing("image", &plan.image, remedy));
     }
+    create_private_dir(&plan.dir)?;
     let _lock = DirLock::acquire(&plan.dir)?;
     let dir = fs::canonicalize(&plan.dir).map_err(file_error("find", &plan.dir))?;
     let key = SshKey::load_or_generate(&dir)?;
@@ -99,7 +101,7 @@ pub(crate) fn start(plan: &AppliancePlan, provisioner: &Path) -> Result<LocalClu
         .map(|(_, vm)| KvClient::with_tls(&plan.client, vm.client_port, &certificates))
         .collect();
     note("check", "The put goes through n1, the gets through n2 and n3");
-    smoke_test(&clients[0], &[&clients[1], &clients[2]])?;
+    smoke_test(KEY, &clients[0], &[&clients[1], &clients[2]])?;
     Ok(LocalCluster {
         endpoints: clients.iter().map(|client| client.endpoint().to_owned()).collect(),
         file: dir.join(CLUSTER_FILE),

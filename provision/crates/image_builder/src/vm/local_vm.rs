@@ -1,6 +1,7 @@
 //! A VM that outlives the command that starts it. Its directory holds its disk, logs and state.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -142,6 +143,9 @@ pub(crate) fn ensure_disk(image: &Path, dir: &Path) -> Result<PathBuf, ImageErro
         .and_then(|_| fs::File::open(&backing_file)?.sync_all())
         .map_err(file_error("copy", image))?;
     make_overlay(&backing_file, &disk)?;
+
+    // The disk will have the guest's keys, and the directory may be one that others can read.
+    fs::set_permissions(&disk, PermissionsExt::from_mode(0o600)).map_err(file_error("set the mode of", &disk))?;
     Ok(disk)
 }
 
