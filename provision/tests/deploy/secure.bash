@@ -162,7 +162,7 @@ private_host_is_secured_before_it_grows() {
     add_host db-2 "$(address db-2)"
     add_host db-3 "$(address db-3)"
     expect_two_choices "provision deploy cluster.toml"
-    edit 's/^mode = "off"/mode = "cluster-ca"/'
+    edit '/^\[tls\]/,/^$/s/^mode = "off"/mode = "cluster-ca"/'
     operate 0 "enable authentication" "provision deploy cluster.toml --allow disable:tls.plain"
     stranger 1 ""
     expect 0 alive db-3 holdfast get canary
@@ -170,7 +170,7 @@ private_host_is_secured_before_it_grows() {
 
 adopted_cluster_is_secured() {
     local node
-    edit '/accept_unauthenticated/d; s/^mode = "off"/mode = "cluster-ca"/'
+    edit '/accept_unauthenticated/d; /^\[tls\]/,/^$/s/^mode = "off"/mode = "cluster-ca"/'
     operate 0 "round 2 of 2" "provision deploy cluster.toml --allow disable:tls.plain"
     said "enable authentication"
     stranger 1 ""
