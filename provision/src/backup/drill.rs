@@ -12,12 +12,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::snapshot::{BackupMeta, remove_tree, write_private};
-use super::source::CONNECT_TIMEOUT;
 use super::{BackupError, LocalBackups, check_free_space};
 use crate::backup::scratch_member::{ScratchMember, ScratchOptions};
 use crate::client::{KeyHash, MemberClient};
 use crate::clock::{self, Deadline};
 use crate::config::ByteSize;
+use crate::host::MemberDirs;
 use crate::host::maintenance::runs::write_history;
 use crate::host::state_file;
 use crate::host::{CheckSummary, HostError, RestoreOptions, ServerTool, chown_like, file_error};
@@ -26,7 +26,7 @@ use crate::host::{CheckSummary, HostError, RestoreOptions, ServerTool, chown_lik
 const NAME: &str = "drill";
 /// How long the test member may take to start. A single member normally elects itself within two election timeouts, but
 /// may need a hundred times as long on a slow disk.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Why restored data is unusable.
 #[derive(Debug, thiserror::Error)]
@@ -177,16 +177,19 @@ pub(crate) fn drill(
     write_private(&log, "")?;
     let mut member = ScratchMember::start(&ScratchOptions {
         tool,
-        data_dir: &data_dir,
+        dirs: MemberDirs {
+            data: &data_dir,
+            wal: None,
+        },
         name: NAME,
         log: &log,
     })?;
     let timeout = STARTUP_TIMEOUT.min(deadline.remaining());
-    let (mut client, header, _) = match wait_for_leadership(&mut member, timeout) {
+    let (mut client, header) = match wait_for_leadership(&mut member, timeout) {
         Ok(ready) => ready,
         Err(why) => return Ok(Err(why)),
     };
-    let served = client.count_keys()?;
+    let served = client.count_keys_at(0)?;
     drop(client);
     if let Err(why) = compare_served(&checked, header.revision, served) {
         return Ok(Err(why));
@@ -221,34 +224,32 @@ fn mismatch<T>(what: &'static str, found: impl Debug, expected: impl Debug) -> R
 }
 
 /// Checks that the running member serves at least the data that it was restored from.
-fn compare_served(checked: &CheckSummary, revision: i64, served: Option<u64>) -> Result<(), DrillFailure> {
+fn compare_served(checked: &CheckSummary, revision: i64, served: u64) -> Result<(), DrillFailure> {
     let revision = u64::try_from(revision).unwrap_or(0);
     if revision < checked.revision {
         return mismatch("the revision served", revision, checked.revision);
     }
-    match served {
-        // The key count changes when a lease expires, so compare it only at the same revision.
-        Some(served) if revision == checked.revision && served != checked.keys => {
-            mismatch("the number of keys served", served, checked.keys)
-        }
-        _ => Ok(()),
+
+    // The key count changes when a lease expires, so compare it only at the same revision.
+    if revision == checked.revision && served != checked.keys {
+        return mismatch("the number of keys served", served, checked.keys);
     }
+    Ok(())
 }
 
-/// Waits until a test member has elected itself leader. Returns a client without a user, a response header, and whether
-/// authentication is enabled. The error says why the member did not become leader.
+/// Waits until a test member has elected itself leader. Returns root's client, and a response header. The
+/// error says why the member did not become leader.
 pub(crate) fn wait_for_leadership(
     member: &mut ScratchMember,
     timeout: Duration,
-) -> Result<(MemberClient, ResponseHeader, bool), DrillFailure> {
-    let socket = member.client_socket();
+) -> Result<(MemberClient, ResponseHeader), DrillFailure> {
     let result = clock::wait_for(timeout, || {
         if let Some(why) = member.exit_reason() {
             return Some(Err(DrillFailure::Exited(why)));
         }
-        let mut client = MemberClient::connect_to_socket(&socket, CONNECT_TIMEOUT).ok()?;
-        let (header, has_auth) = client.auth_status().ok()?;
-        Some(Ok((client, header, has_auth)))
+        let mut client = member.connect().ok()?;
+        let (header, _) = client.auth_status().ok()?;
+        Some(Ok((client, header)))
     });
     result.unwrap_or_else(|| {
         Err(DrillFailure::NoResponse {
@@ -266,11 +267,10 @@ mod tests {
     fn drill_detects_lost_data_but_tolerates_lease_expiry() {
         let checked = CheckSummary { keys: 5, revision: 12 };
         let compare = |revision, served| compare_served(&checked, revision, served);
-        assert!(compare(12, Some(5)).is_ok());
-        assert!(compare(12, None).is_ok());
-        assert!(compare(13, Some(4)).is_ok());
-        assert!(compare(12, Some(4)).is_err());
-        assert!(compare(11, Some(5)).is_err());
+        assert!(compare(12, 5).is_ok());
+        assert!(compare(13, 4).is_ok());
+        assert!(compare(12, 4).is_err());
+        assert!(compare(11, 5).is_err());
     }
 
     #[test]

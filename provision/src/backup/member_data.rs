@@ -80,6 +80,7 @@ pub(crate) fn space_for_restore(data: &Path) -> Result<u64, BackupError> {
 
 /// Restores the backup next to the data of the stopped member, checks the restored data, and exchanges the old and the
 /// restored data in one step. An interrupted restore can be run again. `snapshot` may be the member's own database.
+/// `adjust` may change the restored data before the check.
 ///
 /// # Errors
 /// When a step fails. Until the last step, the member's data is unchanged.
@@ -89,6 +90,7 @@ pub(crate) fn restore_from_backup(
     new: &NewMember<'_>,
     tool: &ServerTool,
     deadline: Deadline,
+    adjust: impl FnOnce(MemberDirs<'_>),
 ) -> Result<RestoreOutcome, BackupError> {
     let MemberDirs { data, wal } = dirs;
     // 1. Restore next to the present data.
@@ -116,6 +118,10 @@ pub(crate) fn restore_from_backup(
         },
         deadline.remaining(),
     )?;
+    adjust(MemberDirs {
+        data: &restored,
+        wal: restored_wal.as_deref(),
+    });
     // 2. Check the restored data, and change its owner to the member's user.
     let checked = tool.check(&restored, restored_wal.as_deref(), deadline.remaining())?;
     chown_like(&restored, data)?;

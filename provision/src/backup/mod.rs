@@ -8,7 +8,7 @@ pub(crate) mod catalog;
 pub(crate) mod commands;
 mod confirmation;
 mod displacement;
-mod drill;
+pub(crate) mod drill;
 pub(crate) mod encryption;
 mod error;
 mod local;

@@ -1,7 +1,7 @@
 //! A temporary server, which a provision command runs beside the host's own.
 //!
-//! It serves a backup's keys without TLS, so it has no TCP port: its client and peer sockets are in a directory that only
-//! its owner can enter.
+//! It has no TCP port: its client and peer sockets are in a directory that only its owner can enter. The data may have
+//! authentication enabled, so the command logs in as root, with a certificate of a CA that exists only for this server.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -12,9 +12,16 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, mkdtemp};
 use provision_base::subprocess::hide_variables;
 
+use super::BackupError;
+use super::snapshot::write_private;
+use crate::client::access::ROOT;
+use crate::client::socket::SERVER_NAME;
+use crate::client::{MemberClient, MemberError, TlsFiles};
 use crate::clock;
+use crate::config::{LeafRole, TimeSpan};
 use crate::host::server_tool::server_arguments;
-use crate::host::{HostError, ServerTool, file_error};
+use crate::host::{HostError, MemberDirs, ServerTool, file_error};
+use crate::pki::{CertificateAuthority, CertificateSpec, PkiError};
 
 /// Time limit for a clean shutdown; after that the server is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -23,11 +30,14 @@ const LOG_LINES_SHOWN: usize = 5;
 /// The sockets are not beside the data: their paths may have only 107 bytes, and a network file system may have none.
 const SOCKET_DIR_TEMPLATE: &str = "/tmp/holdfast-scratch-XXXXXX";
 
+/// Longer than any command that uses such a server.
+const CERTIFICATE_VALIDITY: TimeSpan = TimeSpan::from_hours(7 * 24);
+
 /// How to start the server.
 #[derive(Clone, Debug)]
 pub(crate) struct ScratchOptions<'a> {
     pub(crate) tool: &'a ServerTool,
-    pub(crate) data_dir: &'a Path,
+    pub(crate) dirs: MemberDirs<'a>,
     pub(crate) name: &'a str,
     /// The file to which the server's log is written.
     pub(crate) log: &'a Path,
@@ -46,18 +56,20 @@ impl ScratchMember {
     ///
     /// # Errors
     /// When the server cannot be started.
-    pub(crate) fn start(options: &ScratchOptions<'_>) -> Result<ScratchMember, HostError> {
+    pub(crate) fn start(options: &ScratchOptions<'_>) -> Result<ScratchMember, BackupError> {
         let program = options.tool.program();
         let shown = program.display();
         let log = File::create(options.log).map_err(file_error("create", options.log.display()))?;
         let errors = log.try_clone().map_err(file_error("reopen", options.log.display()))?;
         let sockets = SocketDir::create()?;
-        let [client_url, peer_url] =
-            [sockets.client(), sockets.peer()].map(|path| format!("unix://{}", path.display()));
-        let data_dir = options.data_dir.display().to_string();
+        let [ca, certificate, key] = sockets.issue_certificates()?.map(|path| path.display().to_string());
+        let client_url = format!("unixs://{}", sockets.client().display());
+        let peer_url = format!("unix://{}", sockets.peer().display());
+        let data_dir = options.dirs.data.display().to_string();
+        let wal_dir = options.dirs.wal.map(|dir| dir.display().to_string());
 
         let members = format!("{}={peer_url}", options.name);
-        let flags = [
+        let mut flags = vec![
             ("name", options.name),
             ("data-dir", &data_dir),
             ("listen-client-urls", &client_url),
@@ -67,8 +79,15 @@ impl ScratchMember {
             ("initial-cluster", &members),
             // Keep the complete history of the backup.
             ("auto-compaction-retention", "0"),
+            // The default would leave the alarm NOSPACE in large data.
+            ("quota-backend-bytes", "-1"),
+            ("trusted-ca-file", &ca),
+            ("cert-file", &certificate),
+            ("key-file", &key),
+            ("client-cert-auth", "true"),
             ("log-format", "text"),
         ];
+        flags.extend(wal_dir.as_deref().map(|dir| ("wal-dir", dir)));
         let mut command = Command::new(program);
         hide_variables(&mut command, "ETCD");
         // This process may be part of a systemd service. The temporary server must not report readiness on behalf of
@@ -88,9 +107,14 @@ impl ScratchMember {
         })
     }
 
-    /// The Unix socket for clients.
-    pub(crate) fn client_socket(&self) -> PathBuf {
-        self.sockets.client()
+    /// Connects as the user root.
+    pub(crate) fn connect(&self) -> Result<MemberClient, MemberError> {
+        let [certificate, key] = self.sockets.pair(LeafRole::Client);
+        let files = TlsFiles {
+            ca_file: self.sockets.ca(),
+            pair: Some((certificate, key)),
+        };
+        MemberClient::connect_to_socket(&self.sockets.client(), &files)
     }
 
     /// Why the server exited unexpectedly; `None` if it is still running.
@@ -147,6 +171,37 @@ impl SocketDir {
             .map_err(file_error("create", SOCKET_DIR_TEMPLATE))
     }
 
+    /// Returns the paths of the CA, and of the server's certificate and key.
+    fn issue_certificates(&self) -> Result<[PathBuf; 3], BackupError> {
+        let now = clock::unix_seconds();
+        let failed = |error: PkiError| HostError::Other(error.into());
+        let authority = CertificateAuthority::generate("scratch", now).map_err(failed)?;
+        write_private(&self.ca(), authority.pem())?;
+
+        for (role, name) in [(LeafRole::Server, SERVER_NAME), (LeafRole::Client, ROOT)] {
+            let request = CertificateSpec {
+                role,
+                common_name: name.to_owned(),
+                names: Vec::from_iter((role == LeafRole::Server).then(|| name.to_owned())),
+                validity: CERTIFICATE_VALIDITY,
+            };
+            let (certificate, key) = authority.issue(&request, now).map_err(failed)?;
+            let [certificate_path, key_path] = self.pair(role);
+            write_private(&certificate_path, &certificate)?;
+            write_private(&key_path, &key)?;
+        }
+        let [certificate, key] = self.pair(LeafRole::Server);
+        Ok([self.ca(), certificate, key])
+    }
+
+    fn ca(&self) -> PathBuf {
+        self.0.join("ca.crt")
+    }
+
+    fn pair(&self, role: LeafRole) -> [PathBuf; 2] {
+        ["crt", "key"].map(|extension| self.0.join(format!("{role}.{extension}")))
+    }
+
     fn client(&self) -> PathBuf {
         self.0.join("client.sock")
     }
@@ -176,7 +231,10 @@ mod tests {
         let dir = tempfile::tempdir().expect("temporary directory");
         let options = ScratchOptions {
             tool: &crate::host::server_tool::tests::built(),
-            data_dir: &dir.path().join("data"),
+            dirs: MemberDirs {
+                data: &dir.path().join("data"),
+                wal: None,
+            },
             name: "scratch",
             log: &dir.path().join("log"),
         };

@@ -7,7 +7,7 @@ use crate::client::{MemberAddress, MemberClient, MemberError, MemberStatus, reac
 use crate::config::Spec;
 
 /// The connection timeout. It is long enough for a TLS handshake on a host whose CPUs are all busy.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A follower that lags by more than this many entries is not used for backups.
 const LAG_MAX: u64 = 10_000;
 

@@ -1,6 +1,5 @@
 //! Blocking versions of the gRPC calls for maintenance.
 
-use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +19,7 @@ pub(crate) mod access;
 mod hash;
 mod log;
 mod queries;
+pub(crate) mod socket;
 pub(crate) mod usage;
 
 pub(crate) use hash::KeyHash;
@@ -223,15 +223,6 @@ impl MemberClient {
         .with_tcp_timeout(timeouts.accept);
         let connect = async |endpoint: Endpoint| endpoint.connect_with_connector(connector).await;
         MemberClient::open(address.to_string(), Some(address), connect)
-    }
-
-    /// Connects to a member at a Unix socket, without TLS.
-    ///
-    /// # Errors
-    /// When the member does not respond.
-    pub(crate) fn connect_to_socket(path: &Path, timeout: Duration) -> Result<MemberClient, MemberError> {
-        let connect = async |endpoint: Endpoint| endpoint.connect_timeout(timeout).connect().await;
-        MemberClient::open(format!("unix://{}", path.display()), None, connect)
     }
 
     fn open(

@@ -32,7 +32,7 @@ pub(crate) use gather::{
     inspect_cluster_without, reach_member, reach_member_through,
 };
 pub(crate) use grpc::{
-    Alarm, KeyHash, LogPosition, MemberClient, MemberError, MemberStatus, READ_TIMEOUT, access, usage,
+    Alarm, KeyHash, LogPosition, MemberClient, MemberError, MemberStatus, READ_TIMEOUT, access, socket, usage,
 };
 pub(crate) use health::{OUT_OF_SPACE, health, is_holdfast, runs_holdfast};
 pub(crate) use lock::{

@@ -140,21 +140,4 @@ impl MemberClient {
             .count
             .cast_unsigned())
     }
-
-    /// The number of keys; `None` if authentication is enabled and this client has no user.
-    pub(crate) fn count_keys(&mut self) -> Result<Option<u64>, MemberError> {
-        let mut kv = KvClient::new(self.channel.clone());
-        let request = RangeRequest {
-            // This range covers all keys.
-            key: vec![0].into(),
-            range_end: vec![0].into(),
-            count_only: true,
-            ..Default::default()
-        };
-        match self.call("KV.Range", READ_TIMEOUT, kv.range(request)) {
-            Ok(response) => Ok(Some(u64::try_from(response.count).unwrap_or(0))),
-            Err(MemberError::Refused { message, .. }) if message.contains("user name") => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
 }

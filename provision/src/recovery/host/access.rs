@@ -5,43 +5,72 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use super::rebuild::Rebuild;
 use crate::applications::{restored, single_host};
+use crate::backup::drill::{STARTUP_TIMEOUT, wait_for_leadership};
+use crate::backup::scratch_member::{ScratchMember, ScratchOptions};
+use crate::client::access::AccessChange;
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock;
 use crate::command::CommandError;
 use crate::config::{ClientEntry, Spec};
 use crate::deploy::history::{self, History};
-use crate::host::state_file;
-use crate::output::{Output, StepStatus};
+use crate::host::{MemberDirs, state_file};
+use crate::output::StepStatus;
 use crate::setup::observe::status_with_leader;
 
 /// If several hosts restore, the one that completes the quorum sees a leader within this time.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The member has just started. A failure does not end the recovery: `provision status` then reports the difference.
-pub(super) fn update(spec: &Spec, output: &Output) {
-    let update = || {
-        let clients = clients_in_force(spec)?;
-        let has_nothing_to_do = clients.is_none() && !spec.requires_users();
-        if has_nothing_to_do || clock::wait_for(ELECTION_TIMEOUT, || status_with_leader(spec)).is_none() {
+/// Runs the data in a private server, so that the member never serves the users of the backup.
+pub(super) fn update_before_start(rebuild: &Rebuild<'_>, restored: MemberDirs<'_>) {
+    update(rebuild, |clients| {
+        let mut server = ScratchMember::start(&ScratchOptions {
+            tool: &rebuild.tool,
+            dirs: restored,
+            name: &rebuild.own.name,
+            log: &restored.data.join("log"),
+        })?;
+        let (member, _) = wait_for_leadership(&mut server, STARTUP_TIMEOUT).map_err(CommandError::caused_by)?;
+        restored::update_access(&member, rebuild.spec, clients)
+    });
+}
+
+/// For a restore on several hosts, whose data can change only through their log, and as a second attempt.
+pub(super) fn update_after_start(rebuild: &Rebuild<'_>) {
+    let spec = rebuild.spec;
+    update(rebuild, |clients| {
+        if clock::wait_for(ELECTION_TIMEOUT, || status_with_leader(spec)).is_none() {
             return Ok(Vec::new());
         }
-        let member = MemberClient::connect(&MemberAddress::local(spec))?;
-        restored::update_access(&member, spec, clients.as_deref())
-    };
+        restored::update_access(&MemberClient::connect(&MemberAddress::local(spec))?, spec, clients)
+    });
+}
 
-    let log = |status, text: &str| output.log(status, single_host::PHASE, text, json!({}));
-    match update() {
-        Ok(changes) => changes
-            .iter()
-            .for_each(|change| log(StepStatus::Changed, &change.to_string())),
-        Err(error) => log(
-            StepStatus::Warning,
-            &format!(
+/// A failure does not end the recovery. `provision status` reports a difference that remains.
+fn update(
+    rebuild: &Rebuild<'_>,
+    execute: impl FnOnce(Option<&[ClientEntry]>) -> Result<Vec<AccessChange>, CommandError>,
+) {
+    let result = clients_in_force(rebuild.spec).and_then(|clients| match clients {
+        None if !rebuild.spec.requires_users() => Ok(Vec::new()),
+        clients => execute(clients.as_deref()),
+    });
+
+    let log = |status, text: &str| rebuild.output.log(status, single_host::PHASE, text, json!({}));
+    match result {
+        Ok(changes) => {
+            for change in changes {
+                log(StepStatus::Changed, &change.to_string());
+            }
+        }
+        Err(error) => {
+            let text = format!(
                 "the restored data may have users that were removed since: {}",
                 error.cause()
-            ),
-        ),
+            );
+            log(StepStatus::Warning, &text);
+        }
     }
 }
 

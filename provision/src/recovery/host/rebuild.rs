@@ -22,10 +22,10 @@ use crate::client::contact::own_peer;
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Failure, Hint, rerun};
 use crate::config::{ClusterId, MemberId, Spec, StoragePrefix, cluster_id_from_flags};
-use crate::host::ServerTool;
 use crate::host::arguments::TestPaths;
 use crate::host::maintenance::runs::write_state_file;
 use crate::host::state_file;
+use crate::host::{MemberDirs, ServerTool};
 use crate::output::{Output, StepStatus};
 use crate::recovery::liveness::{ArchiveActivity, Contact, Watch};
 
@@ -211,7 +211,7 @@ impl<'a> Rebuild<'a> {
         self.member.record(&new)?;
         self.member.start(self.is_alone())?;
         if self.member.has_service() {
-            access::update(self.spec, self.output);
+            access::update_after_start(self);
         }
         Ok(Rebuilt {
             source: selected.description.clone(),
@@ -225,7 +225,15 @@ impl<'a> Rebuild<'a> {
     fn replace_data(&self, selected: &SelectedSnapshot, new: &NewMember<'_>) -> Result<RestoreOutcome, BackupError> {
         let bar = self.output.bar(PHASE);
         bar.message("restoring the data");
-        let replaced = restore_from_backup(self.member.dirs(), &selected.snapshot, new, &self.tool, self.deadline)?;
+
+        // Several members must start from the same data.
+        let adjust = |restored: MemberDirs<'_>| {
+            if self.member.has_service() && self.is_alone() {
+                access::update_before_start(self, restored);
+            }
+        };
+        let dirs = self.member.dirs();
+        let replaced = restore_from_backup(dirs, &selected.snapshot, new, &self.tool, self.deadline, adjust)?;
         bar.clear();
         let text = format!(
             "{} is restored: {} of revision {}, now at revision {}",
