@@ -170,7 +170,10 @@ fn plan_round<'a>(context: &Context<'_>, run: &mut Run, hosts: &'a [Host]) -> Re
 }
 
 fn plan_access<'a>(context: &Context<'_>, hosts: &'a [Host], plan: &Plan<'a>) -> Result<AccessPlan<'a>, CommandError> {
-    if context.keeps_settings() {
+    // After the loss of all hosts, no settings are left to keep. A question would leave the backup's users their access.
+    let history = History::newest(hosts.iter().map(|host| &host.history), &context.file);
+    let has_only_the_file = RecoveryRecord::find(hosts).is_some() && history.last_finished().is_none();
+    if context.keeps_settings() || has_only_the_file {
         return Ok(applications::plan_for_recovery(&context.file, hosts, plan.signer));
     }
     applications::plan(&context.file, hosts, plan.signer)
