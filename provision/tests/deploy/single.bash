@@ -153,6 +153,11 @@ tls_is_turned_off_and_on_again() {
 
     change_host_file ''
     expect 0 "" db-1 provision apply
+
+    # The files from before the revocation stay invalid.
+    with_files /srv/web 1 "permission denied" "etcdctl get /web/a"
+    cp -r "$WORK/db-1/etc/holdfast/clients/web" "$WORK/operator/srv"
+    operate 0 "is valid until" "provision pki renew-client /srv/web"
     web_has_only_its_prefix
     web_is_renewed
 }
