@@ -149,6 +149,35 @@ open_cluster_is_recovered_after_the_choice() {
     operate 0 alive ". cluster.secrets/client/client.env && holdfast get canary"
 }
 
+# install_own_certificate NODE ROLE COMMON-NAME: signed by the CA in $WORK.
+install_own_certificate() {
+    local file=$WORK/$1/etc/holdfast/pki/$2
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$3" -days 90 \
+        -CA "$WORK/ca.crt" -CAkey "$WORK/ca.key" -addext basicConstraints=CA:FALSE \
+        -addext extendedKeyUsage=serverAuth,clientAuth -addext "subjectAltName=DNS:$1.$DOMAIN,IP:$(address "$1")" \
+        -keyout "$file.key" -out "$file.crt" 2>/dev/null
+}
+
+cluster_is_secured_with_own_certificates() {
+    local node
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -days 365 \
+        -keyout "$WORK/ca.key" -out "$WORK/ca.crt" 2>/dev/null
+    edit 's/^mode = "cluster-ca"/mode = "files"/; 1i server.flags.peer-cert-allowed-cn = "member"'
+    operate 2 "Nothing was changed" "provision deploy cluster.toml --allow disable:tls.plain"
+
+    for node in "${NODES[@]}"; do
+        install -D "$WORK/ca.crt" "$WORK/$node/etc/holdfast/pki/ca.crt"
+        install_own_certificate "$node" server "$node"
+        install_own_certificate "$node" peer member
+        install_own_certificate "$node" client root
+        on "$node" sh -c 'cd /etc/holdfast/pki && chown -R root:holdfast . && chmod 0640 ./*'
+    done
+    operate 0 "round 2 of 2" "provision deploy cluster.toml --allow disable:tls.plain"
+    said "enable authentication"
+    stranger 1 ""
+    expect 0 alive db-3 holdfast get canary
+}
+
 private_host_is_secured_before_it_grows() {
     reinstall "${NODES[@]}"
     cp "$(previous_package)" "$WORK/db-1/root/holdfast.deb"
