@@ -285,7 +285,7 @@ impl<'a> Planner<'a, '_> {
         let gains_tls =
             |host: &&Host| host.spec().tls.is_on() && host.present.as_ref().is_some_and(|spec| !spec.tls.is_on());
         let is_being_secured = securing::is_under_way(hosts) || serving.iter().any(gains_tls);
-        let outdated = select(serving.iter().copied(), |host| needs_upgrade(host));
+        let outdated = select(serving.iter().copied(), needs_upgrade);
         let is_whole = ClusterMember::why_none_can_restart(members).is_none();
         if is_being_secured && !outdated.is_empty() && is_whole && !ClusterMember::any_out_of_space(members) {
             if members.len() > 1 {
