@@ -112,6 +112,24 @@ pub(crate) fn compare_settings(running: &Spec, spec: &Spec) -> Difference {
     difference
 }
 
+/// The applications that still have their files on this host, and that `spec` lacks. An entry that cannot be read is left
+/// to [`execute`], which compares with the store.
+pub(crate) fn unlisted_applications(spec: &Spec) -> Vec<Loss> {
+    let entries = std::fs::read_dir(CLIENTS_DIR).into_iter().flatten().flatten();
+    let mut names: Vec<String> = entries
+        .filter(|entry| ApplicationDir::open(&entry.path()).is_ok())
+        .map(|entry| entry.file_name().to_string_lossy().into_owned())
+        .filter(|name| spec.cluster == Cluster::Single && spec.clients.iter().all(|client| client.name != *name))
+        .collect();
+    names.sort();
+
+    let loss = |name: String| Loss {
+        text: format!("the application {name} would lose all access. Check that the file is up to date"),
+        consent: Consent::Revoke(name),
+    };
+    names.into_iter().map(loss).collect()
+}
+
 /// Compares again, because the member may have been down during the plan. Applied settings need no `consents`: they had
 /// them, and a restore must not undo their revocations.
 pub(crate) fn execute(spec: &Spec, consents: Option<&[Consent]>, output: &Output) -> Result<(), CommandError> {

@@ -1,5 +1,6 @@
 //! What a host would lose with its edited settings.
 
+use crate::applications::single_host;
 use crate::command::guard::Loss;
 use crate::command::{CommandError, Hint};
 use crate::config::{ConfigSource, protection};
@@ -20,7 +21,14 @@ pub(crate) fn of_settings(prepared: &PreparedTarget) -> Vec<Loss> {
         Some(applied) => protection::losses(&applied.spec, &wanted.spec),
         None => protection::turned_off(&recorded_protections(&prepared.facts), &wanted.spec),
     };
-    losses.iter().map(|loss| loss.on("this host")).collect()
+    let mut losses: Vec<Loss> = losses.iter().map(|loss| loss.on("this host")).collect();
+
+    // After a purge, no member runs that could list its users, and the defaults would shut the applications out.
+    let is_purged = prepared.facts.is_live() && prepared.applied.is_none() && prepared.facts.state.files.is_empty();
+    if is_purged {
+        losses.extend(single_host::unlisted_applications(&wanted.spec));
+    }
+    losses
 }
 
 /// The protections that the store had, on a host that has lost its applied settings.
