@@ -779,7 +779,7 @@ fn tests_that_the_security_policy_names_exist() {
     assert!(names.len() > 20, "{names:?}");
     for name in names {
         assert!(
-            has_path(name) || source().contains(&format!("{name}()")),
+            has_path(name) || source().contains(&format!("{name}(")),
             "there is no test {name}"
         );
     }

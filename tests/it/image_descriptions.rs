@@ -82,7 +82,7 @@ fn replacing_file_is_baked_as_it_is_and_each_dropped_protection_is_named() {
     let said = [
         "(cluster.mode)",
         "turns off TLS (tls.mode)",
-        "lets anybody on the network write",
+        "does not start unless its seed changes this",
         "(profile)",
         "under [settings] in image.toml",
     ];

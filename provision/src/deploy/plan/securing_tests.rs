@@ -136,13 +136,16 @@ impl World {
         hosts
     }
 
-    fn proceed(&mut self) -> Result<(), String> {
+    fn proceed(&mut self) -> Result<(), CommandError> {
         self.assert_members_reach_each_other();
-        self.changes_left = self.changes_left.checked_sub(1).ok_or("interrupted")?;
+        self.changes_left = self
+            .changes_left
+            .checked_sub(1)
+            .ok_or_else(|| CommandError::failed("interrupted"))?;
         Ok(())
     }
 
-    fn deploy(&mut self, changes: usize) -> Result<(), String> {
+    fn deploy(&mut self, changes: usize) -> Result<(), CommandError> {
         self.changes_left = changes;
         for _ in 0..5 {
             let intent = Intent {
@@ -153,7 +156,7 @@ impl World {
                 ..consenting()
             };
             let hosts = self.observe();
-            let plan = deployment(&hosts, &intent).map_err(|error| error.to_string())?;
+            let plan = deployment(&hosts, &intent)?;
             crate::command::guard::require_flags(&plan.losses, &intent.consents).expect("one consent");
             if plan.steps.is_empty() {
                 return Ok(());
@@ -167,7 +170,7 @@ impl World {
         panic!("the run does not converge");
     }
 
-    fn execute(&mut self, action: &Action<'_>, host: &Host) -> Result<(), String> {
+    fn execute(&mut self, action: &Action<'_>, host: &Host) -> Result<(), CommandError> {
         let position = |name: &str| NAMES.iter().position(|other| *other == name).expect("a host");
         let (index, stage) = (position(host.name()), next_stage(host));
         self.proceed()?;
@@ -187,7 +190,7 @@ impl World {
         Ok(())
     }
 
-    fn apply(&mut self, index: usize, stage: Stage) -> Result<(), String> {
+    fn apply(&mut self, index: usize, stage: Stage) -> Result<(), CommandError> {
         let machine = self.machines[index];
         assert!(machine.applied <= Some(stage), "a secured member is opened again");
         if machine.running.is_none() {
@@ -197,7 +200,7 @@ impl World {
 
         let is_down = |other: usize| self.listed[other].is_some() && self.machines[other].running.is_none();
         if (0..NAMES.len()).any(is_down) {
-            return Err("the health gate defers the restart".to_owned());
+            return Err(CommandError::failed("the health gate defers the restart"));
         }
         if machine.applied == Some(Stage::Transitional) && stage == Stage::Secured {
             self.listed[index] = Some(true);
@@ -289,7 +292,7 @@ proptest! {
         }
 
         if let Err(refusal) = world.deploy(usize::MAX) {
-            assert!(refusal.contains("provision recover"), "{refusal}\n{world:#?}");
+            assert!(refusal.to_string().contains("provision recover"), "{refusal}\n{world:#?}");
             world.recover();
             world.deploy(usize::MAX).expect("a whole cluster");
         }
