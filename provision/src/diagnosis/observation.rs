@@ -394,6 +394,15 @@ pub(crate) struct Drift {
     /// The command that restores them, if it needs no consent, applies no edit, and interrupts no client.
     #[serde(default)]
     pub(crate) cure: Option<Cure>,
+    /// Why no command applies the configuration until it says whom the store lets in. Absent before 0.6.0.
+    #[serde(default)]
+    pub(crate) open_choice: Option<OpenChoice>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct OpenChoice {
+    pub(crate) cause: String,
+    pub(crate) choices: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

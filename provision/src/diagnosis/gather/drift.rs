@@ -6,12 +6,12 @@ use super::TIMEOUT;
 use crate::applications::single_host;
 use crate::client::{MemberAddress, ReachedMember};
 use crate::command::CommandError;
-use crate::diagnosis::observation::{Cure, Drift};
+use crate::diagnosis::observation::{Cure, Drift, OpenChoice};
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, ignores_edits, prepare};
 use crate::host::state::Sha256Hex;
 use crate::paths::{CONFIG_FILE, SERVER_UNIT};
-use crate::setup::confirm::{losses, reload};
+use crate::setup::confirm::{exposure, losses, reload};
 use crate::setup::observe::member_with;
 use crate::setup::plan::{MemberFacts, Phase, Plan, Step};
 use crate::setup::{Request, plan_all};
@@ -35,6 +35,14 @@ pub(super) fn observe(global: &GlobalArguments) -> Result<Drift, CommandError> {
         is_rewritten
     };
 
+    let open_choice = exposure::refuse_unchosen(&global.edited(), &edited)
+        .err()
+        .map(|refusal| OpenChoice {
+            cause: refusal.cause().to_string(),
+            choices: refusal.hints().iter().map(ToString::to_string).collect(),
+        });
+    let needs_operator = has_edits || open_choice.is_some();
+
     let conflicts = plan.conflicts.iter().map(ToString::to_string);
     let changes = plan.steps.iter().filter(|step| step.phase() != Phase::Verify);
     let steps = changes.map(ToString::to_string);
@@ -48,7 +56,8 @@ pub(super) fn observe(global: &GlobalArguments) -> Result<Drift, CommandError> {
         first: first.unwrap_or_default(),
         has_edits,
         paths: paths(&plan),
-        cure: if has_edits { None } else { cure(&edited, &member) },
+        cure: if needs_operator { None } else { cure(&edited, &member) },
+        open_choice,
     })
 }
 

@@ -222,7 +222,15 @@ impl HostRules<'_> {
             && let Some(detail) = drift.describe()
         {
             let remedy = drift.remedy();
-            if drift.has_edits {
+            if let Some(choice) = &drift.open_choice {
+                let apply = Remedy::run(shell_command!["provision", "apply"]).after("choose in provision.toml");
+                let remedy = choice.choices.iter().map(Hint::text).fold(apply, Remedy::or);
+                let (cause, effect) = (
+                    "the settings do not say whom the store lets in",
+                    "no change can be applied",
+                );
+                self.add(State::ChangesPending, cause, &choice.cause, effect, remedy);
+            } else if drift.has_edits {
                 self.add(
                     State::ChangesPending,
                     "the edited configuration is not applied",

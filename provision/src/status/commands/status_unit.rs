@@ -139,6 +139,9 @@ fn way_to_apply(global: &GlobalArguments) -> String {
     let Ok(edited @ PreparedTarget { applied: Some(_), .. }) = prepare(&global.edited(), WhenMissing::Refuse) else {
         return "provision apply".to_owned();
     };
+    if setup::confirm::exposure::refuse_unchosen(&global.edited(), &edited).is_err() {
+        return "provision plan".to_owned();
+    }
     let plan = setup::plan_files(&edited, Goal::Configured, false);
     match reload::refusal(&edited, &plan) {
         Some(refusal) => refusal.to_string(),
