@@ -30,6 +30,7 @@ pub(crate) const LOCKOUT: &str =
 /// The standard input of `provision set-clients`, as JSON.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct WantedClients {
+    #[serde(flatten)]
     pub(crate) access: WantedAccess,
     pub(crate) applications: Applications,
 }

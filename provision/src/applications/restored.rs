@@ -1,22 +1,28 @@
 //! Restored data has the users of its time, whose access the operator may have ended since.
 
-use super::{WantedClients, authentication, recorded_on_host, set_access};
+use super::{WantedAccess, WantedClients, authentication, recorded_on_host, set_access};
 use crate::client::MemberClient;
-use crate::client::access::AccessChange;
+use crate::client::access::{AccessChange, AccessState};
 use crate::command::CommandError;
-use crate::config::{ClientEntry, Spec};
+use crate::config::{ClientEntry, Spec, TlsMode};
 
-/// Gives the data of `member` the users that are in force, and returns the changes. `clients` is `None` if this host
-/// does not know its applications.
+/// The access of `clients`, with the revocations that this host knows.
+pub(crate) fn access_of(clients: &[ClientEntry], spec: &Spec) -> Result<WantedAccess, CommandError> {
+    let recorded = recorded_on_host(spec)?;
+    Ok(WantedClients::new(clients, spec, Vec::new(), &AccessState::default(), &recorded).access)
+}
+
+/// Gives the data of `member` the users that are in force, and returns the changes. `wanted` is `None` if this host does
+/// not know its applications.
 pub(crate) fn update_access(
     member: &MemberClient,
     spec: &Spec,
-    clients: Option<&[ClientEntry]>,
+    wanted: Option<&WantedAccess>,
 ) -> Result<Vec<AccessChange>, CommandError> {
-    match clients {
-        Some(clients) => {
-            let wanted = WantedClients::new(clients, spec, Vec::new(), &member.access()?, &recorded_on_host(spec)?);
-            set_access(member, &wanted.access)
+    match wanted {
+        Some(wanted) => {
+            let issues_certificates = spec.tls.mode == TlsMode::ClusterCa;
+            set_access(member, &wanted.for_store(&member.access()?, issues_certificates))
         }
         None if spec.requires_users() => Ok(authentication::enable(member)?),
         None => Ok(Vec::new()),

@@ -52,6 +52,20 @@ pub(crate) struct AccessRules {
 }
 
 impl WantedAccess {
+    /// The same applications and revocations, for a store whose users were unknown.
+    pub(super) fn for_store(&self, state: &AccessState, issues_certificates: bool) -> WantedAccess {
+        let application = |user: &ManagedUser| ManagedUser {
+            name: application_of(&user.name).to_owned(),
+            ..user.clone()
+        };
+        let rules = AccessRules {
+            requires_users: self.requires_users,
+            issues_certificates,
+            revoked: self.revoked.clone(),
+        };
+        WantedAccess::new(&Vec::from_iter(self.users.iter().map(application)), state, rules)
+    }
+
     /// Each of the `applications` has its own name.
     pub(crate) fn new(applications: &[ManagedUser], state: &AccessState, rules: AccessRules) -> WantedAccess {
         let is_listed = |user: &str| applications.iter().any(|listed| listed.name == application_of(user));

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Host;
+use crate::applications::WantedAccess;
 use crate::config::ClusterId;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -20,6 +21,9 @@ pub(crate) struct RecoveryRecord {
     /// Whether a plain `deploy` has finished the work. The operator who began it may not know, and repeat the request.
     #[serde(default)]
     pub(crate) is_finished: bool,
+    /// The applications that the restored data is to have. A new host knows them from nowhere else.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) access: Option<WantedAccess>,
 }
 
 impl RecoveryRecord {
@@ -35,6 +39,7 @@ impl RecoveryRecord {
                 .collect(),
             has_backup: false,
             is_finished: false,
+            access: None,
         }
     }
 

@@ -108,10 +108,10 @@ impl Cluster<'_> {
         // The record is written first, so that a run after an interruption knows whose data is given up.
         self.context.count_change();
         execute::end_recovery(&self.hosts)?;
-        best.remote.write_record(
-            RecoveryRecord::PATH,
-            &RecoveryRecord::new(self.task.description(), &self.hosts),
-        )?;
+        let file = &self.context.file;
+        let mut record = RecoveryRecord::new(self.task.description(), &self.hosts);
+        record.access = Some(plan::applications::wanted_clients(&file.clients, file, &self.hosts, None).access);
+        best.remote.write_record(RecoveryRecord::PATH, &record)?;
 
         // The unit of a host without data may be waiting for its next start.
         let may_run = |host: &&Host| !decision.given_up.iter().any(|name| name == host.name());
