@@ -11,8 +11,7 @@ use super::space::is_budget_prefix;
 use super::spanned::Spanned;
 use super::{ByteSize, Cluster, HttpUrl, RawSpec, Spec, TimeSpan, Tls, VALIDITY_MAX, is_certificate_name};
 
-pub(crate) const NEEDS_TLS: &str =
-    "[[clients]] needs TLS for clients, with tls.client_auth, tls.names_users and tls.require_users";
+pub(crate) const NEEDS_TLS: &str = "[[clients]] needs TLS for clients, with tls.client_auth and tls.names_users, and without tls.require_users = false";
 /// The common names of the hosts' own certificates.
 const RESERVED_NAMES: [&str; 4] = ["holdfast", "holdfast-peer", "root", "metrics"];
 /// The timer on a client's host runs every hour.
@@ -128,6 +127,9 @@ pub(super) fn check_clients(raw: &RawSpec, spec: &mut Spec, validator: &mut Vali
     if spec.cluster != Cluster::Single {
         let message =
             "[[clients]] needs cluster.mode = \"single\"; a cluster has them in its file, for provision deploy";
+        validator.reject(Some(span), message.to_owned());
+    } else if spec.tls.require_users == Some(false) {
+        let message = "[[clients]] needs authentication; remove tls.require_users = false";
         validator.reject(Some(span), message.to_owned());
     } else if !spec.can_have_clients() {
         validator.reject(

@@ -63,8 +63,7 @@ impl Spec {
 
     /// Like [`Spec::requires_users`], for a host whose applications are in a cluster's file.
     pub(crate) fn requires_users_with(&self, clients: &[ClientEntry]) -> bool {
-        let by_default = !self.listen.accepts_unauthenticated;
-        let is_wanted = !clients.is_empty() || self.tls.require_users.unwrap_or(by_default);
+        let is_wanted = !clients.is_empty() || self.tls.require_users != Some(false);
         is_wanted && self.names_users_by_certificate() && !self.keeps_plain_port()
     }
 
@@ -255,12 +254,9 @@ mod tests {
 
     #[test]
     fn tls_without_users_takes_a_setting() {
-        let with_tls_and_open = format!("{OPEN}\ntls.mode = 'cluster-ca'");
-        for text in [
-            "tls.require_users = false",
-            "tls.names_users = false",
-            &with_tls_and_open,
-        ] {
+        // The consent to an open store may be left over from the time before TLS.
+        assert!(spec(&format!("{OPEN}\ntls.mode = 'cluster-ca'")).requires_users());
+        for text in ["tls.require_users = false", "tls.names_users = false"] {
             assert!(spec(text).tls.is_on() && !spec(text).requires_users(), "{text}");
             assert_eq!(refusal(None, text), None);
         }
