@@ -532,7 +532,7 @@ async fn provisioned_host_with_tls_and_authentication_needs_no_flags() {
     foreign.request_with_retry(&curl, "/health").await;
 
     // The file that provision renders, with this test's port and directories.
-    let golden = "/../provision/tests/golden/tls/tree/etc/holdfast-client.env";
+    let golden = "/../provision/tests/golden/prod/tree/etc/holdfast-client.env";
     let golden = fs::read_to_string(format!("{}{golden}", env!("CARGO_MANIFEST_DIR"))).expect("a golden file");
     let file = path("client.env");
     let text = golden

@@ -442,12 +442,12 @@ struct WatchRecorder {
 const PERMANENT_WATCH_ID: i64 = 1_000_000;
 
 impl WatchRecorder {
-    async fn open(client: &Client) -> WatchRecorder {
+    async fn open(client: &Client, token: &str) -> WatchRecorder {
         let first = WatchCreateRequest {
             watch_id: PERMANENT_WATCH_ID,
             ..watch("always", "", 0)
         };
-        let mut stream = WatchSession::open(client, first).await;
+        let mut stream = WatchSession::open_with(client, token, first).await;
         // Wait here, or this watcher's creation response could be mistaken for the next watcher's.
         stream.created().await;
         WatchRecorder {
@@ -517,11 +517,12 @@ impl WatchRecorder {
 }
 
 impl ServerPair {
-    /// Opens a watch stream on each server, before authentication is enabled.
-    pub(crate) async fn open_watch_streams(&mut self) {
+    /// Opens a watch stream on each server as `user`, in place of the earlier one.
+    pub(crate) async fn open_watch_streams(&mut self, user: &str) {
+        let tokens = self.tokens.get(user).cloned().unwrap_or_default();
         let (ours, theirs) = tokio::join!(
-            WatchRecorder::open(&self.our_clients.typed),
-            WatchRecorder::open(&self.their_clients.typed)
+            WatchRecorder::open(&self.our_clients.typed, &tokens[0]),
+            WatchRecorder::open(&self.their_clients.typed, &tokens[1])
         );
         self.watching = Some([ours, theirs]);
     }

@@ -160,7 +160,7 @@ async fn run_sequence(seed: u64, kept: &[usize]) -> Result<Counts, Divergence> {
     let releases = EtcdVersion::selected();
     let release = releases[(seed % releases.len() as u64) as usize];
     let mut pair = ServerPair::start_with_release(release).await;
-    pair.open_watch_streams().await;
+    pair.open_watch_streams("").await;
     let mut state = RunState {
         revision: 1,
         auth: false,
@@ -289,6 +289,9 @@ async fn out_of_space(pair: &mut ServerPair, state: &mut RunState, rng: &mut Rng
 
 /// Enables authentication, with some users and roles, or disables it.
 async fn toggle_auth(pair: &mut ServerPair, state: &mut RunState) -> Result<(), String> {
+    // Unlike etcd, Holdfast ends a stream that has no user when authentication is enabled. So new streams take over.
+    pair.compare_watchers(state.revision).await?;
+
     let mut calls = Vec::new();
     if state.auth {
         calls.push(("etcdserverpb.Auth/AuthDisable", Bytes::new()));
@@ -329,6 +332,7 @@ async fn toggle_auth(pair: &mut ServerPair, state: &mut RunState) -> Result<(), 
             pair.save_tokens(name);
         }
     }
+    pair.open_watch_streams(if state.auth { "root" } else { "" }).await;
     Ok(())
 }
 

@@ -217,7 +217,7 @@ fn units(case: &str) -> (tempfile::TempDir, Vec<PathBuf>) {
         }
     }
     let renewal = match case {
-        "tls" | "fleet" => 3,
+        "dev" | "prod" | "tls" | "fleet" => 3,
         "kubeadm" => 2,
         _ => 0,
     };
