@@ -118,7 +118,7 @@ impl ApplianceSeed {
     }
 }
 
-/// Gzipped user data may have a magic number by chance, but hardly also a whole number of sectors.
+/// Gzipped user data may happen to have a magic number, but hardly also a whole number of sectors.
 fn is_disk(content: &[u8]) -> bool {
     let has_magic = |(offset, magic): &(usize, &[u8])| content.get(*offset..offset + magic.len()) == Some(magic);
     content.len().is_multiple_of(512) && FILE_SYSTEMS.iter().any(has_magic)
