@@ -61,8 +61,16 @@ pub(crate) struct Ahead {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 enum Stored {
-    Backup { name: String },
-    Archive { last_segment: String },
+    Backup {
+        name: String,
+    },
+    Archive {
+        last_segment: String,
+    },
+    /// The record of the finding cannot be read. This is never stored.
+    Unreadable {
+        why: String,
+    },
 }
 
 impl fmt::Display for Ahead {
@@ -70,6 +78,12 @@ impl fmt::Display for Ahead {
         match &self.stored {
             Stored::Backup { name } => write!(formatter, "the backup {name}")?,
             Stored::Archive { .. } => formatter.write_str("the log archive")?,
+            Stored::Unreadable { why } => {
+                return write!(
+                    formatter,
+                    "a record of writes that the cluster lacks is unreadable, unless an intact copy is put back ({why})"
+                );
+            }
         }
         match self.revision {
             Some(revision) => write!(formatter, " has writes up to revision {revision}")?,
@@ -115,6 +129,20 @@ impl Ahead {
         }
     }
 
+    /// Stands in for a finding from the Unix time `time` whose record cannot be read.
+    fn of_damage(why: &str, time: u64, serving: StoragePrefix) -> Ahead {
+        Ahead {
+            serving,
+            origin: serving,
+            stored: Stored::Unreadable { why: why.to_owned() },
+            index: 0,
+            revision: None,
+            time,
+            found_at: time,
+            is_successor: false,
+        }
+    }
+
     /// Orders findings by how far they reach. A successor was made from the newest data of its time, and an archive also
     /// has the backups before its end.
     pub(crate) fn reach(&self) -> impl Ord + use<> {
@@ -124,6 +152,9 @@ impl Ahead {
 
     /// Whether `source` is this data. Two histories use the same indexes, so a higher one proves nothing.
     pub(crate) fn is_in(&self, source: &Source) -> bool {
+        if let Stored::Unreadable { .. } = self.stored {
+            return false;
+        }
         let is_same_end = source.position.index == self.index || Some(source.position.revision) == self.revision;
         let has_one_history = self.origin != self.serving;
         source.kind != SourceKind::Member && source.origin == self.origin && (is_same_end || has_one_history)
@@ -134,6 +165,7 @@ impl Ahead {
         match self.stored {
             Stored::Backup { .. } => Some(source.position.revision) >= self.revision,
             Stored::Archive { .. } => source.position.index >= self.index,
+            Stored::Unreadable { .. } => false,
         }
     }
 
@@ -144,7 +176,7 @@ impl Ahead {
         }
 
         let last = match &self.stored {
-            Stored::Backup { .. } => None,
+            Stored::Backup { .. } | Stored::Unreadable { .. } => None,
             Stored::Archive { last_segment } => Segment::parse(last_segment),
         };
         let end = last.map_or(self.time, |last| last.end().0);
@@ -166,7 +198,7 @@ pub(crate) fn undecided(spec: &Spec, position: &LogPosition) -> Option<Ahead> {
     let dir = spec.backup.dir.as_path();
     let mut records = Records::read(dir, position.incarnation?);
     let backups = local_backups(dir);
-    if records.undecided().is_none() && backup_ahead(spec, &backups, &records, position).is_none() {
+    if !records.needs_decision() && backup_ahead(spec, &backups, &records, position).is_none() {
         return None;
     }
 
@@ -174,7 +206,7 @@ pub(crate) fn undecided(spec: &Spec, position: &LogPosition) -> Option<Ahead> {
     if let Ok(mut member) = connect(spec) {
         let _ = compare_revisions(spec, &backups, &mut member, &mut records);
     }
-    records.undecided().cloned()
+    records.finding(position.storage_prefix())
 }
 
 /// Compares the member with the backups in `dir` and with those `in_bucket`, and records what is ahead of it. Unlike
@@ -293,7 +325,7 @@ pub(crate) fn publish_decision(spec: &Spec, records: &Records) -> Result<(), Mem
 
 /// Records a decision that another host has published.
 pub(super) fn adopt_decision(member: &mut MemberClient, records: &mut Records) -> Result<(), BackupError> {
-    if records.undecided().is_none() {
+    if !records.needs_decision() {
         return Ok(());
     }
     // If the key cannot be read, the finding stays.

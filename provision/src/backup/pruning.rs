@@ -1,15 +1,13 @@
-//! Removes the backups that neither the retention, nor the log archive, nor an undecided rollback needs.
-//!
-//! For each place, one function finds them, and another removes what that one has found.
+//! Gathers what [`retention::plan`] needs to know about the directory and the bucket, and removes the expired backups.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use serde_json::json;
 
 use super::ahead::Records;
 use super::catalog::{BackupRepository, HostIdentity, Incarnation};
-use super::retention::Expired;
+use super::retention::{self, Expired, Policy, Protection, PrunePlan, Quality};
 use super::store::StoreError;
 use super::{
     BackupError, BackupInfo, BackupMeta, BackupName, LocalBackups, RemoteBackups, UnixTime, before_upgrade, snapshot,
@@ -18,57 +16,98 @@ use crate::command::Failure;
 use crate::config::{Retention, Spec, StoragePrefix};
 use crate::host::clock_doubt::{CLOCK_RECORD, ClockReading, ClockRecord};
 use crate::host::maintenance::runs::write_state_file;
+use crate::host::state_file;
 use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::progress::ProgressLine;
 
 const PHASE: &str = "backup";
 
-/// The backups that the configured retention removes.
-pub(super) fn expired_in_dir(local: LocalBackups<'_>) -> Result<Expired, BackupError> {
-    let expired = removable_in_dir(local, local.spec.backup.retention)?;
-    let earliest = UnixTime(read_clock(local).1.earliest());
-    Ok(before_upgrade::except_marked(expired, local.dir, earliest))
+/// Why each backup in the directory stays under the configured retention.
+pub(super) fn plan_for_dir(local: LocalBackups<'_>) -> Result<PrunePlan, BackupError> {
+    let (backups, mut policy) = observe_dir(local, local.spec.backup.retention)?;
+    let is_marked = |name: &&BackupName| before_upgrade::is_marked(&local.dir.join(name.to_string()));
+    policy.before_upgrade = backups.keys().filter(is_marked).copied().collect();
+    Ok(retention::plan(&backups, &policy))
 }
 
-/// A clock that has jumped ahead must not end the periods for which some backups are protected.
-fn read_clock(local: LocalBackups<'_>) -> (ClockRecord, ClockReading) {
-    let now = UnixTime::now().0;
-
-    // Without a record, as after an upgrade, the backup before the newest one shows the clock at the last run.
-    let last_run = || {
-        let own = local.own().unwrap_or_default();
-        let previous = own
-            .iter()
-            .filter_map(|backup| BackupName::parse(&backup.name))
-            .nth_back(1);
-        previous.map_or(now, |name| name.unix_seconds.min(now))
-    };
-    let record = ClockRecord::current(local.state, now, last_run);
-    (record, record.reading(now))
+/// The backups that the configured retention removes.
+pub(super) fn expired_in_dir(local: LocalBackups<'_>) -> Result<Expired, BackupError> {
+    Ok(plan_for_dir(local)?.expired())
 }
 
 /// The host's own backups that may go under `retention`. For lack of space, that includes those from before an upgrade.
 pub(super) fn removable_in_dir(local: LocalBackups<'_>, retention: Retention) -> Result<Expired, BackupError> {
+    let (backups, policy) = observe_dir(local, retention)?;
+    Ok(retention::plan(&backups, &policy).expired())
+}
+
+fn observe_dir(
+    local: LocalBackups<'_>,
+    retention: Retention,
+) -> Result<(BTreeMap<BackupName, Quality>, Policy), BackupError> {
     let LocalBackups { spec, dir, .. } = local;
     let own = local.own()?;
-    let mut expired = snapshot::expired(&own, retention, read_clock(local).1);
+    let mut backups = qualities(&own);
+    for name in qualities(&snapshot::list(dir)?).into_keys() {
+        backups.entry(name).or_insert(Quality::Foreign);
+    }
+
+    let mut policy = Policy::new(retention, read_clock(local).1);
+    policy.protection = protection(spec, dir);
 
     // An archive in a bucket has its base backups there.
     if spec.backup.archive.enabled && spec.backup.remote.is_none() {
         let repository = BackupRepository::open(&spec.backup, dir, ProgressLine::new(PHASE, false))?;
         let metas = own.iter().filter_map(BackupInfo::verified_meta);
         for id in BTreeSet::from_iter(metas.map(BackupMeta::storage_prefix)) {
-            expired = expired.except(&needed_by_archive(spec, &repository.incarnation(id)?));
+            let needed = needed_by_archive(spec, &repository.incarnation(id)?);
+            policy.archive_bases.extend(needed);
         }
     }
-    Ok(except_before_rollback(expired, spec, dir))
+    Ok((backups, policy))
+}
+
+pub(super) fn qualities(backups: &[BackupInfo]) -> BTreeMap<BackupName, Quality> {
+    let entry = |backup: &BackupInfo| {
+        let quality = match backup.unreadable {
+            Some(_) => Quality::Unreadable,
+            None => Quality::of(backup.verified_meta()),
+        };
+        Some((BackupName::parse(&backup.name)?, quality))
+    };
+    backups.iter().filter_map(entry).collect()
+}
+
+/// A clock that has jumped ahead must not end the periods for which some backups are protected.
+fn read_clock(local: LocalBackups<'_>) -> (ClockRecord, ClockReading) {
+    let now = UnixTime::now().0;
+
+    // Without a record, as after an upgrade, the backup before the newest one shows the clock at the last run. An
+    // unreadable record may have noted a jump before that one.
+    let last_run = || {
+        let own = local.own().unwrap_or_default();
+        let mut names = own.iter().filter_map(|backup| BackupName::parse(&backup.name));
+        let trusted = if state_file::may_exist(&local.state.join(CLOCK_RECORD)) {
+            names.min()
+        } else {
+            names.nth_back(1)
+        };
+        trusted.map_or(now, |name| name.unix_seconds.min(now))
+    };
+    let record = ClockRecord::current(local.state, now, last_run);
+    (record, record.reading(now))
 }
 
 /// Returns the names of the removed backups.
 pub(super) fn prune_dir(local: LocalBackups<'_>, output: &Output) -> Result<Vec<String>, BackupError> {
     // On a full disk, the earlier record stays as good as it was.
     let _ = write_state_file(&local.state.join(CLOCK_RECORD), &read_clock(local).0.to_bytes());
+
+    if let Protection::Unknown(why) = protection(local.spec, local.dir) {
+        let text = format!("no backup is removed, because a record of a rollback cannot be read: {why}");
+        output.log(StepStatus::Warning, PHASE, &text, json!({}));
+    }
 
     let (expired, author) = (expired_in_dir(local)?, local.author());
     for backup in expired.backups() {
@@ -84,40 +123,56 @@ pub(super) fn prune_dir(local: LocalBackups<'_>, output: &Output) -> Result<Vec<
     Ok(expired.names())
 }
 
-pub(super) fn expired_in_bucket(
+/// Why each backup of the incarnation `id` stays in the bucket.
+pub(super) fn plan_for_bucket(
     spec: &Spec,
     dir: &Path,
     id: StoragePrefix,
     output: &Output,
-) -> Result<Expired, BackupError> {
+) -> Result<PrunePlan, BackupError> {
     let repository = BackupRepository::open(&spec.backup, dir, output.bar(PHASE))?;
     let Some(remote) = &repository.remote else {
-        return Ok(Expired::default());
+        return Ok(PrunePlan::default());
     };
 
-    let mut needed = BTreeSet::new();
+    let mut backups = BTreeMap::new();
+    for backup in remote.list(Some(id))? {
+        let quality = if backup.is_complete && backup.meta.is_none() {
+            let why = backup.unreadable.as_deref().unwrap_or("it has no metadata");
+            let text = format!("{} stays in the remote, because it cannot be read: {why}", backup.name);
+            output.log(StepStatus::Warning, PHASE, &text, json!({ "name": backup.name }));
+            Quality::Unreadable
+        } else if backup.verified {
+            Quality::of(backup.meta.as_ref())
+        } else {
+            Quality::Invalid
+        };
+        backups.extend(BackupName::parse(&backup.name).map(|name| (name, quality)));
+    }
+
+    let mut policy = Policy::new(spec.backup.retention, UnixTime::now().0.into());
+    policy.protection = protection(spec, dir);
     if spec.backup.archive.enabled {
         let mut incarnation = repository.incarnation(id)?;
         incarnation.bases.retain(|base| base.remote.is_some());
-        needed = needed_by_archive(spec, &incarnation);
-    }
+        policy.archive_bases = needed_by_archive(spec, &incarnation);
 
-    for backup in remote.list(Some(id))? {
-        if backup.is_complete
-            && let Some(why) = backup.unreadable
-        {
-            let text = format!("{} stays in the remote, because it cannot be read: {why}", backup.name);
-            output.log(StepStatus::Warning, PHASE, &text, json!({ "name": backup.name }));
+        // A read may fail only in this second listing, which then misses the base of the archive.
+        let is_seen = |name: &BackupName| incarnation.bases.iter().any(|base| base.meta.name == name.to_string());
+        for (name, quality) in &mut backups {
+            if *quality != Quality::Invalid && !is_seen(name) {
+                *quality = Quality::Unreadable;
+            }
         }
     }
 
-    let expired = except_before_rollback(remote.expired(id, spec.backup.retention)?.except(&needed), spec, dir);
-    if !expired.names().is_empty()
+    let plan = retention::plan(&backups, &policy);
+    if !plan.expired().names().is_empty()
         && let Some(text) = remote.versioning_warning()
     {
         output.log(StepStatus::Warning, PHASE, text, json!({}));
     }
-    Ok(expired)
+    Ok(plan)
 }
 
 /// Prunes the backups of the incarnation `id`, and returns their names.
@@ -130,7 +185,7 @@ pub(super) fn prune_bucket(
     let Some(remote) = &spec.backup.remote else {
         return Ok(Vec::new());
     };
-    let expired = expired_in_bucket(spec, dir, id, output)?;
+    let expired = plan_for_bucket(spec, dir, id, output)?.expired();
 
     // A bucket may refuse deletes by design. The listing has shown that the credentials are valid.
     match RemoteBackups::open(remote, output.bar(PHASE))?.remove_expired(id, &expired) {
@@ -143,15 +198,12 @@ pub(super) fn prune_bucket(
     }
 }
 
-fn needed_by_archive(spec: &Spec, incarnation: &Incarnation) -> BTreeSet<String> {
-    incarnation.needed_backups(incarnation.retained_since(&spec.backup.archive, UnixTime::now()))
+fn needed_by_archive(spec: &Spec, incarnation: &Incarnation) -> BTreeSet<BackupName> {
+    let needed = incarnation.needed_backups(incarnation.retained_since(&spec.backup.archive, UnixTime::now()));
+    needed.iter().filter_map(|name| BackupName::parse(name)).collect()
 }
 
-/// Until the operator has decided about a rollback, any earlier backup may have the writes that the cluster lacks.
-fn except_before_rollback(expired: Expired, spec: &Spec, dir: &Path) -> Expired {
+fn protection(spec: &Spec, dir: &Path) -> Protection {
     let own = || HostIdentity::query(spec, spec.data_dir.as_path(), paths::MAINTENANCE_DIR.as_ref()).incarnation;
-    let until = Records::protected_until(dir, own);
-    let is_protected = |name: &String| BackupName::parse(name).is_some_and(|name| Some(name.unix_seconds) <= until);
-    let protected = expired.names().into_iter().filter(is_protected).collect();
-    expired.except(&protected)
+    Records::protection(dir, own)
 }

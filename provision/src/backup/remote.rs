@@ -20,16 +20,15 @@ use sha2::{Digest, Sha256};
 
 use super::BackupError;
 use super::name::BackupName;
-use super::retention::{self, Expired, Quality};
+use super::retention::Expired;
 use super::snapshot::{
     BackupMeta, CONFIG, DAMAGED, META, SNAPSHOT, SUMS, StoredSnapshot, hash_file, new_file, sums_text, verify_snapshot,
 };
-use crate::backup::UnixTime;
 use crate::backup::encryption::{self, EncryptionError};
 use crate::backup::store::{Object, Store, StoreError};
 use crate::clock::{self, Deadline};
 use crate::command::Failure;
-use crate::config::{ClusterId, KeySource, Remote, Retention, StoragePrefix};
+use crate::config::{ClusterId, KeySource, Remote, StoragePrefix};
 use crate::host::state::Sha256Hex;
 use crate::host::{ServerTool, file_error, read_secret, remove_if_present};
 use crate::progress::ProgressLine;
@@ -276,6 +275,17 @@ impl<'a> RemoteBackups<'a> {
         Ok(backups)
     }
 
+    /// Whether `cluster` has a verified backup. Unlike [`RemoteBackups::list`], this usually reads only one object.
+    pub(crate) fn has_verified(&self, cluster: StoragePrefix) -> Result<bool, BackupError> {
+        let objects = self.store.list(&format!("{}{cluster}/", self.remote.prefix))?;
+        for ((name, _), files) in group_by_backup(&objects, &self.remote.prefix).iter().rev() {
+            if files.contains_key(SUMS) && self.info(*name, cluster, files)?.verified {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     fn info(
         &self,
         name: BackupName,
@@ -445,23 +455,6 @@ impl<'a> RemoteBackups<'a> {
             _ => {}
         }
         result
-    }
-
-    /// The backups of `cluster` that `retention` does not keep.
-    pub(crate) fn expired(&self, cluster: StoragePrefix, retention: Retention) -> Result<Expired, BackupError> {
-        let existing = self.list(Some(cluster))?;
-        // An unreadable backup may be the best one, or a base of the log archive. It stays, and replaces no other.
-        let backups = existing
-            .iter()
-            .filter(|backup| backup.verified || !backup.may_be_valid())
-            .filter_map(|backup| {
-                Some((
-                    BackupName::parse(&backup.name)?,
-                    Quality::of(if backup.verified { backup.meta.as_ref() } else { None }),
-                ))
-            })
-            .collect();
-        Ok(retention::expired(&backups, retention, UnixTime::now()))
     }
 
     pub(crate) fn remove_expired(&self, cluster: StoragePrefix, expired: &Expired) -> Result<(), BackupError> {

@@ -1,38 +1,91 @@
-//! Decides which backups to remove. Does no I/O.
+//! Decides why each backup stays, in the directory and in the bucket alike. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::name::BackupName;
 use crate::backup::{BackupMeta, UnixTime};
-use crate::config::Retention;
+use crate::config::{Retention, StoragePrefix};
+use crate::host::clock_doubt::ClockReading;
 
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
 const WEEK: u64 = 7 * DAY;
 /// The offset that makes weeks start on a Monday, given that 1970 started on a Thursday.
 const MONDAY_SHIFT: u64 = 3 * DAY;
+/// How long the last backup of each incarnation stays, because its successor may have been created by mistake.
+const LAST_BACKUP_MIN_RETENTION: Duration = Duration::from_secs(30 * DAY);
+/// How long a backup from before an upgrade stays. The schedule keeps the newest backup of each period, so the first
+/// backup of the new server would otherwise displace the last one of the old server.
+const BEFORE_UPGRADE_MIN_RETENTION: Duration = Duration::from_secs(WEEK);
 
 /// What is known about the content of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Quality {
     /// It is verified, and a quorum has confirmed its data.
-    Trusted { revision: u64 },
+    Trusted { store: StoragePrefix, revision: u64 },
     /// It is intact, but its member may have been cut off, or have had other data than the majority.
-    Doubtful { revision: u64 },
-    /// It is incomplete or damaged.
+    Doubtful { store: StoragePrefix, revision: u64 },
+    /// It is known to be incomplete or damaged.
     Invalid,
+    /// Its metadata cannot be read. It may be the best backup, so it stays, and replaces no other.
+    Unreadable,
+    /// It is not this host's to remove.
+    Foreign,
 }
 
-/// Whether a backup can fill a slot of a schedule.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Slot {
-    Eligible,
-    /// It stays only while a backup that is older does.
-    Ineligible,
+/// The backups that a rollback protects. Until the operator has decided, any of them may have the writes that the cluster
+/// lacks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Protection {
+    None,
+    /// Those up to this Unix time.
+    Until(u64),
+    /// All, because a record of a rollback cannot be read, for this reason.
+    Unknown(String),
 }
 
-/// Backups that the retention does not keep, oldest first. Only this module creates the value, and a removal needs it.
+/// All that the decision depends on, besides the backups.
+#[derive(Clone, Debug)]
+pub(super) struct Policy {
+    pub(super) retention: Retention,
+    pub(super) clock: ClockReading,
+    /// The backups from which the log archive is replayed.
+    pub(super) archive_bases: BTreeSet<BackupName>,
+    pub(super) before_upgrade: BTreeSet<BackupName>,
+    pub(super) protection: Protection,
+}
+
+/// Why a backup stays. Scripts read the names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum KeepReason {
+    OtherHost,
+    Unreadable,
+    FutureDated,
+    Newest,
+    Hourly,
+    Daily,
+    Weekly,
+    /// It is incomplete or damaged, and goes with the backups before it.
+    NotOldest,
+    HigherRevision,
+    LastOfIncarnation,
+    BeforeUpgrade,
+    ArchiveBase,
+    Rollback,
+    UnreadableRecord,
+}
+
+/// The reason for which each backup stays; `None` if it goes.
+#[derive(Debug, Default)]
+pub(crate) struct PrunePlan(BTreeMap<BackupName, Option<KeepReason>>);
+
+/// Backups that have no reason to stay, oldest first. Only this module creates the value, and a removal needs it.
 #[derive(Debug, Default)]
 pub(crate) struct Expired(BTreeSet<BackupName>);
 
@@ -46,33 +99,78 @@ impl fmt::Display for Removable {
     }
 }
 
+impl fmt::Display for KeepReason {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            KeepReason::OtherHost => "it is not known to be this host's",
+            KeepReason::Unreadable => "its metadata cannot be read",
+            KeepReason::FutureDated => "it is dated in the future",
+            KeepReason::Newest => "it is the newest backup",
+            KeepReason::Hourly => "it is the last backup of its hour",
+            KeepReason::Daily => "it is the last backup of its day",
+            KeepReason::Weekly => "it is the last backup of its week",
+            KeepReason::NotOldest => "it is incomplete or damaged, and goes with the backups before it",
+            KeepReason::HigherRevision => "the next backup that stays has not reached its revision",
+            KeepReason::LastOfIncarnation => "it is the last backup of its incarnation, and less than 30 days old",
+            KeepReason::BeforeUpgrade => "it is from before an upgrade, and less than a week old",
+            KeepReason::ArchiveBase => "the log archive continues it",
+            KeepReason::Rollback => "it may have writes that were rolled back",
+            KeepReason::UnreadableRecord => "a record of a rollback cannot be read",
+        })
+    }
+}
+
 impl Quality {
     pub(super) fn of(verified: Option<&BackupMeta>) -> Quality {
-        match verified {
-            Some(meta) if meta.doubt().is_none() => Quality::Trusted {
-                revision: meta.revision,
-            },
-            Some(meta) => Quality::Doubtful {
-                revision: meta.revision,
-            },
-            None => Quality::Invalid,
+        let Some(meta) = verified else {
+            return Quality::Invalid;
+        };
+        let (store, revision) = (meta.storage_prefix(), meta.revision);
+        if meta.doubt().is_none() {
+            Quality::Trusted { store, revision }
+        } else {
+            Quality::Doubtful { store, revision }
         }
     }
 
-    fn revision(self) -> Option<u64> {
+    /// The store and the revision of a verified backup.
+    fn content(self) -> Option<(StoragePrefix, u64)> {
         match self {
-            Quality::Trusted { revision } | Quality::Doubtful { revision } => Some(revision),
-            Quality::Invalid => None,
+            Quality::Trusted { store, revision } | Quality::Doubtful { store, revision } => Some((store, revision)),
+            Quality::Invalid | Quality::Unreadable | Quality::Foreign => None,
+        }
+    }
+
+    fn is_trusted(self) -> bool {
+        matches!(self, Quality::Trusted { .. })
+    }
+}
+
+impl Policy {
+    /// The schedule alone.
+    pub(super) fn new(retention: Retention, clock: ClockReading) -> Policy {
+        Policy {
+            retention,
+            clock,
+            archive_bases: BTreeSet::new(),
+            before_upgrade: BTreeSet::new(),
+            protection: Protection::None,
         }
     }
 }
 
-impl Expired {
-    pub(super) fn except(mut self, needed: &BTreeSet<String>) -> Expired {
-        self.0.retain(|name| !needed.contains(&name.to_string()));
-        self
+impl PrunePlan {
+    pub(super) fn kept(&self) -> impl Iterator<Item = (BackupName, KeepReason)> {
+        self.0.iter().filter_map(|(name, reason)| Some((*name, (*reason)?)))
     }
 
+    pub(super) fn expired(&self) -> Expired {
+        let expired = self.0.iter().filter(|(_, reason)| reason.is_none());
+        Expired(expired.map(|(name, _)| *name).collect())
+    }
+}
+
+impl Expired {
     pub(super) fn backups(&self) -> impl Iterator<Item = Removable> {
         self.0.iter().copied().map(Removable)
     }
@@ -82,109 +180,134 @@ impl Expired {
     }
 }
 
-/// The schedule goes by time, but a later backup need not be a better one: its member may have been cut off, or have
-/// started empty, or a clock was wrong.
-pub(super) fn expired(backups: &BTreeMap<BackupName, Quality>, retention: Retention, now: UnixTime) -> Expired {
-    // A doubtful backup competes only with its like.
-    let (mut all, mut doubtful) = (BTreeMap::new(), BTreeMap::new());
-    for (name, quality) in backups {
-        let is_trusted = matches!(quality, Quality::Trusted { .. });
-        all.insert(*name, if is_trusted { Slot::Eligible } else { Slot::Ineligible });
-        if let Quality::Doubtful { .. } = quality {
-            doubtful.insert(*name, Slot::Eligible);
-        }
-    }
-    let mut expired = &off_schedule(&all, retention, now) | &off_schedule(&doubtful, retention, now);
+/// Finds the first reason for which each backup stays.
+pub(super) fn plan(backups: &BTreeMap<BackupName, Quality>, policy: &Policy) -> PrunePlan {
+    let now = policy.clock.now;
 
-    // No backup is removed unless the next one that stays has reached its revision.
+    // 1. The schedule. A doubtful backup competes only with its like.
+    let trusted = schedule(backups, Quality::is_trusted, policy);
+    let doubtful = schedule(backups, |quality| matches!(quality, Quality::Doubtful { .. }), policy);
+    let oldest_unreadable = backups.keys().find(|name| backups[*name] == Quality::Unreadable);
+    let oldest_kept = trusted
+        .keys()
+        .next()
+        .map(|oldest| oldest.min(oldest_unreadable.unwrap_or(oldest)));
+    let by_schedule = |name: &BackupName, quality: Quality| {
+        let follows_kept = Some(name) >= oldest_kept;
+        match quality {
+            Quality::Foreign => Some(KeepReason::OtherHost),
+            Quality::Unreadable => Some(KeepReason::Unreadable),
+            // The clock has been changed, and it is unknown which of the two times is correct.
+            _ if name.unix_seconds > now => Some(KeepReason::FutureDated),
+            Quality::Trusted { .. } => trusted.get(name).copied(),
+            Quality::Doubtful { .. } if follows_kept => doubtful.get(name).copied(),
+            Quality::Invalid if follows_kept => Some(KeepReason::NotOldest),
+            Quality::Doubtful { .. } | Quality::Invalid => None,
+        }
+    };
+
+    // 2. A later backup need not be a better one: its member may have been cut off, or have started empty, or a clock was
+    // wrong. So no backup is removed unless the next one that stays has reached its revision.
+    let mut reasons = BTreeMap::new();
     let mut next_kept = None;
     for (name, quality) in backups.iter().rev() {
-        let Some(revision) = quality.revision() else { continue };
-        if next_kept < Some(revision) {
-            expired.remove(name);
+        let mut reason = by_schedule(name, *quality);
+        if let Some((_, revision)) = quality.content() {
+            if next_kept < Some(revision) {
+                reason.get_or_insert(KeepReason::HigherRevision);
+            }
+            if reason.is_some() {
+                next_kept = Some(revision);
+            }
+        } else if *quality == Quality::Unreadable {
+            next_kept = next_kept.min(Some(name.revision));
         }
-        if !expired.contains(name) {
-            next_kept = Some(revision);
-        }
+        reasons.insert(*name, reason);
     }
 
-    assert_best_backups_stay(backups, &expired, now);
-    Expired(expired)
+    // 3. The protections. A clock that has jumped ahead ends none of their periods.
+    let mut by_age = Vec::from_iter(backups);
+    by_age.sort_by_key(|(name, _)| name.sort_key(now));
+    let last_of_store: BTreeMap<StoragePrefix, &BackupName> = by_age
+        .into_iter()
+        .filter_map(|(name, quality)| Some((quality.content()?.0, name)))
+        .collect();
+    let by_protection = |name: &BackupName| {
+        let age = UnixTime(policy.clock.earliest()).since(UnixTime(name.unix_seconds));
+        if age < LAST_BACKUP_MIN_RETENTION && last_of_store.values().any(|last| *last == name) {
+            Some(KeepReason::LastOfIncarnation)
+        } else if age < BEFORE_UPGRADE_MIN_RETENTION && policy.before_upgrade.contains(name) {
+            Some(KeepReason::BeforeUpgrade)
+        } else if policy.archive_bases.contains(name) {
+            Some(KeepReason::ArchiveBase)
+        } else {
+            match policy.protection {
+                Protection::Until(time) if name.unix_seconds <= time => Some(KeepReason::Rollback),
+                Protection::Unknown(_) => Some(KeepReason::UnreadableRecord),
+                Protection::Until(_) | Protection::None => None,
+            }
+        }
+    };
+    for (name, reason) in &mut reasons {
+        *reason = reason.or_else(|| by_protection(name));
+    }
+
+    let plan = PrunePlan(reasons);
+    assert_best_backups_stay(backups, &plan.expired().0, now);
+    plan
 }
 
 /// These hold for any set of backups, so a failure is a bug, and ends the run before anything is removed.
-fn assert_best_backups_stay(backups: &BTreeMap<BackupName, Quality>, expired: &BTreeSet<BackupName>, now: UnixTime) {
+fn assert_best_backups_stay(backups: &BTreeMap<BackupName, Quality>, expired: &BTreeSet<BackupName>, now: u64) {
+    let revision = |(_, quality): (&BackupName, &Quality)| Some(quality.content()?.1);
     let kept = backups.iter().filter(|(name, _)| !expired.contains(name));
-    let highest = backups.values().filter_map(|quality| quality.revision()).max();
     assert_eq!(
-        kept.filter_map(|(_, quality)| quality.revision()).max(),
-        highest,
+        kept.filter_map(revision).max(),
+        backups.iter().filter_map(revision).max(),
         "the highest revision is removed"
     );
 
-    let newest_trusted = backups
-        .iter()
-        .rfind(|(_, quality)| matches!(quality, Quality::Trusted { .. }));
+    let newest_trusted = backups.iter().rfind(|(_, quality)| quality.is_trusted());
     assert!(
         newest_trusted.is_none_or(|(name, _)| !expired.contains(name)),
         "the newest trusted backup is removed"
     );
     assert!(
-        expired.iter().all(|name| name.unix_seconds <= now.0),
+        expired.iter().all(|name| name.unix_seconds <= now),
         "a future-dated backup is removed"
     );
 }
 
-/// The backups that `retention` does not keep.
+/// Those of the eligible backups that the retention keeps.
 ///
 /// For each of hours, days and weeks, the newest backup of each of the last N periods *that have one* is kept. So a
-/// host that was off for a month does not lose its old backups when it makes a new one. The newest eligible backup is
-/// always kept.
+/// host that was off for a month does not lose its old backups when it makes a new one. The newest backup is always kept.
 ///
-/// Backups dated after `now` are ignored: the clock has been changed, and it is unknown which of the two times is
-/// correct. Such backups are kept and use no slot; otherwise the backup just made would be removed as the oldest.
-fn off_schedule(backups: &BTreeMap<BackupName, Slot>, retention: Retention, now: UnixTime) -> BTreeSet<BackupName> {
-    let past = || backups.iter().filter(|(name, _)| name.unix_seconds <= now.0);
-    let eligible: BTreeSet<BackupName> = past()
-        .filter(|(_, slot)| **slot == Slot::Eligible)
-        .map(|(name, _)| *name)
-        .collect();
+/// A backup that is dated in the future uses no slot; otherwise the backup just made would be removed as the oldest.
+fn schedule(
+    backups: &BTreeMap<BackupName, Quality>,
+    is_eligible: fn(Quality) -> bool,
+    policy: &Policy,
+) -> BTreeMap<BackupName, KeepReason> {
+    let eligible = backups
+        .iter()
+        .filter(|(name, quality)| name.unix_seconds <= policy.clock.now && is_eligible(**quality));
+    let newest_first = Vec::from_iter(eligible.rev().map(|(name, _)| *name));
 
-    let mut kept = BTreeSet::from_iter(eligible.last().copied());
-    keep_newest_per_period(&eligible, retention.hourly, |time| time / HOUR, &mut kept);
-    keep_newest_per_period(&eligible, retention.daily, |time| time / DAY, &mut kept);
-    keep_newest_per_period(
-        &eligible,
-        retention.weekly,
-        |time| (time + MONDAY_SHIFT) / WEEK,
-        &mut kept,
-    );
-
-    let is_off_schedule = |(name, slot): &(&BackupName, &Slot)| match slot {
-        Slot::Eligible => !kept.contains(name),
-        Slot::Ineligible => kept.first().is_some_and(|oldest| *name < oldest),
-    };
-    past().filter(is_off_schedule).map(|(name, _)| *name).collect()
-}
-
-fn keep_newest_per_period(
-    backups: &BTreeSet<BackupName>,
-    count: u32,
-    period: impl Fn(u64) -> u64,
-    kept: &mut BTreeSet<BackupName>,
-) {
-    let mut left = count;
-    let mut last_period = None;
-    for name in backups.iter().rev() {
-        if left == 0 {
-            return;
-        }
-        if last_period != Some(period(name.unix_seconds)) {
-            last_period = Some(period(name.unix_seconds));
-            kept.insert(*name);
-            left -= 1;
+    let Retention { hourly, daily, weekly } = policy.retention;
+    let mut kept = BTreeMap::from_iter(newest_first.first().map(|name| (*name, KeepReason::Newest)));
+    for (reason, count, length, shift) in [
+        (KeepReason::Hourly, hourly, HOUR, 0),
+        (KeepReason::Daily, daily, DAY, 0),
+        (KeepReason::Weekly, weekly, WEEK, MONDAY_SHIFT),
+    ] {
+        let mut last_of_periods = newest_first.clone();
+        last_of_periods.dedup_by_key(|name| (name.unix_seconds + shift) / length);
+        for name in last_of_periods.into_iter().take(count as usize) {
+            kept.entry(name).or_insert(reason);
         }
     }
+    kept
 }
 
 #[cfg(test)]
@@ -202,14 +325,22 @@ mod tests {
         }
     }
 
+    fn trusted(store: u64, revision: u64) -> Quality {
+        let store = StoragePrefix {
+            cluster: "c".parse().expect("an ID"),
+            incarnation: Some(store),
+        };
+        Quality::Trusted { store, revision }
+    }
+
+    fn expired(backups: &BTreeMap<BackupName, Quality>, retention: Retention, now: UnixTime) -> Expired {
+        plan(backups, &Policy::new(retention, now.0.into())).expired()
+    }
+
     /// Each backup has whether it is valid.
     fn to_prune(backups: &BTreeMap<BackupName, bool>, retention: Retention, now: u64) -> BTreeSet<BackupName> {
         let quality = |is_valid| {
-            if is_valid {
-                Quality::Trusted { revision: 1 }
-            } else {
-                Quality::Invalid
-            }
+            if is_valid { trusted(1, 1) } else { Quality::Invalid }
         };
         let backups = backups
             .iter()
@@ -291,7 +422,74 @@ mod tests {
         check(&[0, DAY, 90 * DAY], (0, 3, 0), &[0, DAY, 90 * DAY]);
     }
 
+    #[test]
+    fn each_backup_has_its_reason() {
+        use KeepReason::*;
+
+        let own = trusted(2, 1);
+        let rows = [
+            (50 * DAY, trusted(0, 1), Some(Rollback)),
+            (40 * DAY, trusted(0, 1), None),
+            (39 * DAY, trusted(1, 9), Some(HigherRevision)),
+            (29 * DAY, trusted(1, 1), Some(LastOfIncarnation)),
+            (28 * DAY, Quality::Invalid, None),
+            (27 * DAY, Quality::Unreadable, Some(Unreadable)),
+            (26 * DAY, Quality::Invalid, Some(NotOldest)),
+            (25 * DAY, Quality::Foreign, Some(OtherHost)),
+            (24 * DAY, own, Some(ArchiveBase)),
+            (WEEK, own, None),
+            (WEEK - 1, own, Some(BeforeUpgrade)),
+            (6 * DAY, own, Some(Weekly)),
+            (DAY + 1, own, Some(Daily)),
+            (2 * HOUR, own, Some(Hourly)),
+            (2, own, None),
+            (1, own, Some(Newest)),
+        ];
+        let backups = rows.iter().map(|(age, quality, _)| (at(NOW - age), *quality)).collect();
+        let (hourly, daily, weekly) = (2, 2, 2);
+        let mut policy = Policy {
+            archive_bases: [at(NOW - 24 * DAY)].into(),
+            before_upgrade: [at(NOW - WEEK), at(NOW - WEEK + 1)].into(),
+            protection: Protection::Until(NOW - 50 * DAY),
+            ..Policy::new(Retention { hourly, daily, weekly }, NOW.into())
+        };
+        let reasons = Vec::from_iter(plan(&backups, &policy).0.into_values());
+        assert_eq!(reasons, rows.map(|(_, _, reason)| reason));
+
+        // A jump of the clock ends no period.
+        let kept = |policy: &Policy| plan(&backups, policy).kept().count();
+        let before = kept(&policy);
+        policy.clock.now += 90 * DAY;
+        assert_eq!(kept(&policy), before);
+
+        policy.protection = Protection::Unknown(String::new());
+        assert_eq!(kept(&policy), rows.len());
+    }
+
     proptest! {
+        #[test]
+        fn unreadable_metadata_expires_no_further_backup(
+            drawn in proptest::collection::btree_map(NOW - 60 * DAY..NOW + DAY, (0..4, 0..3u64, 0..9u64), 1..20),
+            hourly in 0..4u32, daily in 0..4u32, weekly in 0..4u32,
+        ) {
+            let backup = |(unix_seconds, (kind, store, revision))| {
+                let quality = match (kind, trusted(store, revision)) {
+                    (0, _) => Quality::Invalid,
+                    (1, Quality::Trusted { store, revision }) => Quality::Doubtful { store, revision },
+                    (_, trusted) => trusted,
+                };
+                (BackupName { unix_seconds, revision }, quality)
+            };
+            let backups: BTreeMap<_, _> = drawn.into_iter().map(backup).collect();
+            let retention = Retention { hourly, daily, weekly };
+            let intact = expired(&backups, retention, UnixTime(NOW)).0;
+            for name in backups.keys() {
+                let mut damaged = backups.clone();
+                damaged.insert(*name, Quality::Unreadable);
+                prop_assert!(expired(&damaged, retention, UnixTime(NOW)).0.is_subset(&intact), "{name}");
+            }
+        }
+
         #[test]
         fn pruning_keeps_newest_valid_and_is_idempotent(
             backups in proptest::collection::btree_map(0..100 * DAY, proptest::bool::ANY, 0..60),

@@ -55,7 +55,7 @@ pub(crate) struct Evidence {
     /// What may have stopped a member on purpose: the holder of the cluster's lock, another command on this host, or a
     /// reboot. `None` also if that cannot be read, as the lock cannot without a quorum.
     pub(crate) operation: Option<String>,
-    /// Whether the bucket has backups of the member's store. `None` without a bucket.
+    /// Whether the bucket has a verified backup of the member's store. `None` without a bucket.
     pub(crate) is_in_bucket: Option<Observed<bool>>,
     /// The writes of another store of this name that the operator has not decided about.
     pub(crate) other_store: Option<Observed<Option<Ahead>>>,

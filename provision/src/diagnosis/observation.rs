@@ -342,6 +342,9 @@ pub(crate) struct Backups {
     /// The paths of the data that was set aside on the same disk.
     #[serde(default)]
     pub(crate) set_aside: Vec<String>,
+    /// The paths of the backups whose metadata cannot be read, each with the cause. Absent before 0.6.0.
+    #[serde(default)]
+    pub(crate) unreadable: Vec<(String, String)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]

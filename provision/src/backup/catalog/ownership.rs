@@ -152,6 +152,7 @@ mod tests {
             verified: true,
             is_denied: false,
             meta: Some(meta),
+            unreadable: None,
         }
     }
 

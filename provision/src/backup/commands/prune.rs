@@ -12,15 +12,16 @@ use serde_json::json;
 use super::common::PHASE;
 use crate::backup::catalog::HostIdentity;
 use crate::backup::locations::BackupDirArguments;
-use crate::backup::pruning::{expired_in_bucket, expired_in_dir, prune_bucket, prune_dir};
+use crate::backup::pruning::{expired_in_dir, plan_for_bucket, plan_for_dir, prune_bucket, prune_dir};
+use crate::backup::retention::{KeepReason, PrunePlan};
 use crate::backup::{BackupError, BackupInfo, BackupMeta, LocalBackups, RemoteBackups};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Spec, StoragePrefix};
 use crate::exit_code::Exit;
 use crate::host::arguments::TestPaths;
-use crate::host::maintenance;
 use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance};
 use crate::host::maintenance::report::deferred;
+use crate::host::{maintenance, state_file};
 use crate::output::{Output, StepStatus};
 use crate::paths;
 
@@ -28,7 +29,7 @@ use crate::paths;
 pub(crate) struct PruneArguments {
     #[command(flatten)]
     backup_dir: BackupDirArguments,
-    /// Print what would be removed, and remove nothing
+    /// Print what would be removed and why each other backup stays, and remove nothing
     #[arg(long, visible_alias = "dry-run")]
     plan: bool,
     /// Do not prune backup.remote
@@ -47,6 +48,17 @@ pub(crate) struct PrunedBackups {
     removed_from_remote: Vec<String>,
     /// The number of local backups that stay.
     kept: usize,
+    /// With `--plan`: the backups that stay, in the directory and in the bucket.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    staying: Option<Vec<StayingBackup>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct StayingBackup {
+    name: String,
+    is_remote: bool,
+    /// The first of the reasons for which it stays.
+    reason: KeepReason,
 }
 
 pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> Result<Exit, CommandError> {
@@ -81,9 +93,27 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
         }
     };
 
+    let mut staying = Vec::new();
+    let mut show_reasons = |plan: &PrunePlan, is_remote: bool, displaced: &[String]| {
+        let place = if is_remote { " in the remote" } else { "" };
+        for (name, reason) in plan.kept() {
+            let name = name.to_string();
+            if !displaced.contains(&name) {
+                let text = format!("{name} stays{place}: {reason}");
+                output.log(StepStatus::Ok, PHASE, &text, json!({ "name": name, "reason": reason }));
+                staying.push(StayingBackup {
+                    name,
+                    is_remote,
+                    reason,
+                });
+            }
+        }
+    };
+
     let count = space.own()?.len();
     let removed = if arguments.plan {
-        let mut expired = expired_in_dir(space)?.names();
+        let plan = plan_for_dir(space)?;
+        let mut expired = plan.expired().names();
         show(&expired, "");
         let mut displaced = Vec::from_iter(space.in_servers_share()?.iter().map(|(backup, _)| backup.to_string()));
         displaced.retain(|name| !expired.contains(name));
@@ -91,6 +121,7 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
             &displaced,
             " for lack of space, although backup.retention would keep it",
         );
+        show_reasons(&plan, false, &displaced);
         expired.extend(displaced);
         expired
     } else {
@@ -102,7 +133,11 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
         removed
     };
     let removed_remotely = match remote.and(own_incarnation(space)?) {
-        Some(id) if arguments.plan => expired_in_bucket(spec, dir, id, output)?.names(),
+        Some(id) if arguments.plan => {
+            let plan = plan_for_bucket(spec, dir, id, output)?;
+            show_reasons(&plan, true, &[]);
+            plan.expired().names()
+        }
         Some(id) => prune_bucket(spec, dir, id, output)?,
         None => Vec::new(),
     };
@@ -121,6 +156,7 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
         removed,
         removed_from_remote: removed_remotely,
         kept,
+        staying: arguments.plan.then_some(staying),
     });
     Ok(Exit::Done)
 }
@@ -128,7 +164,7 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
 /// The backups that a run with `spec` would remove now, by their paths or their names in the bucket.
 pub(crate) fn expired_backups(spec: &Spec, output: &Output) -> Result<BTreeSet<String>, CommandError> {
     let dir = spec.backup.dir.as_path();
-    if !dir.exists() {
+    if !state_file::may_exist(dir) {
         return Ok(BTreeSet::new());
     }
 
@@ -136,7 +172,7 @@ pub(crate) fn expired_backups(spec: &Spec, output: &Output) -> Result<BTreeSet<S
     let mut expired: BTreeSet<String> = local.iter().map(|name| dir.join(name).display().to_string()).collect();
 
     if let Some(id) = own_incarnation(LocalBackups::configured(spec))? {
-        let remote = expired_in_bucket(spec, dir, id, output)?.names();
+        let remote = plan_for_bucket(spec, dir, id, output)?.expired().names();
         expired.extend(remote.iter().map(|name| format!("{name} in the bucket")));
     }
     Ok(expired)
@@ -148,6 +184,9 @@ fn own_incarnation(local: LocalBackups<'_>) -> Result<Option<StoragePrefix>, Bac
     let spec = local.spec;
     let host = HostIdentity::query(spec, spec.data_dir.as_path(), local.state);
     let backups = local.own()?;
+
+    // An unreadable backup may be the newest one.
+    let is_newest_enough = host.incarnation.is_none() && backups.iter().all(|backup| backup.unreadable.is_none());
     Ok(backups
         .iter()
         .rev()
@@ -158,7 +197,7 @@ fn own_incarnation(local: LocalBackups<'_>) -> Result<Option<StoragePrefix>, Bac
                 .is_none_or(|name| name == spec.token.as_str())
         })
         .map(BackupMeta::storage_prefix)
-        .filter(|id| host.incarnation.is_none() || host.is_member_of(*id)))
+        .filter(|id| is_newest_enough || host.is_member_of(*id)))
 }
 
 /// Refuses to prune while backups are failing, because no new backups would replace the removed ones.

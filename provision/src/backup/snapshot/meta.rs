@@ -174,6 +174,9 @@ pub(crate) struct BackupInfo {
     #[serde(skip)]
     pub(crate) is_denied: bool,
     pub(crate) meta: Option<BackupMeta>,
+    /// Why its metadata cannot be read. Such a backup is not verified, but it may be intact.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) unreadable: Option<String>,
 }
 
 impl BackupInfo {

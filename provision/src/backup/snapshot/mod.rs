@@ -20,6 +20,7 @@ pub(crate) mod tests;
 pub(crate) mod verify;
 
 use std::fs::{File, OpenOptions};
+use std::io::ErrorKind;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -27,10 +28,10 @@ use super::name::BackupName;
 use super::{Author, BackupError};
 use crate::clock;
 use crate::host::state::Sha256Hex;
-use crate::host::{Ownership, file_error, replace_file};
+use crate::host::{HostError, Ownership, file_error, replace_file, state_file};
 pub(crate) use create::{BackupOptions, CreatedBackup, NameSlot, create};
 pub(crate) use meta::{BackupInfo, BackupMeta, StoredSnapshot};
-pub(crate) use prune::{expired, remove};
+pub(crate) use prune::remove;
 pub(super) use verify::verify_snapshot;
 pub(crate) use verify::{hash_file, verify, verify_checksum, verify_if_modified};
 
@@ -48,7 +49,7 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<BackupInfo>, BackupError> {
     let mut names: Vec<BackupName> = file_names(dir)?
         .iter()
         .filter_map(|name| BackupName::parse(name))
-        .filter(|name| dir.join(name.to_string()).is_dir())
+        .filter(|name| !dir.join(name.to_string()).is_file())
         .collect();
     let now = clock::unix_seconds();
     names.sort_by_key(|name| name.sort_key(now));
@@ -62,17 +63,20 @@ fn part_path(dir: &Path, name: &str, author: &Author) -> PathBuf {
 
 fn info(dir: &Path, name: BackupName) -> BackupInfo {
     let path = dir.join(name.to_string());
-    let size = std::fs::metadata(path.join(SNAPSHOT)).map_or(0, |metadata| metadata.len());
-    let content = std::fs::read(path.join(META));
-    let is_denied = content
-        .as_ref()
-        .is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied);
-    let meta = content
-        .ok()
-        .and_then(|bytes| serde_json::from_slice::<BackupMeta>(&bytes).ok());
+    let meta = state_file::read::<BackupMeta>(&path.join(META));
+    let (size, sums) = (file_size(&path.join(SNAPSHOT)), file_size(&path.join(SUMS)));
+    let is_denied = File::open(path.join(META)).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+
+    // Only a removal that was interrupted leaves a backup without its checksums.
+    let unreadable = match (&meta, &size, &sums) {
+        (Err(error), ..) | (_, Err(error), _) | (.., Err(error)) => Some(error.to_string()),
+        (Ok(None), _, Ok(Some(_))) => Some(format!("{} is missing", path.join(META).display())),
+        _ => None,
+    };
+    let (meta, size) = (meta.ok().flatten(), size.ok().flatten().unwrap_or(0));
     let verified = meta.as_ref().is_some_and(|meta| meta.size == size)
-        && path.join(SUMS).is_file()
-        && !path.join(DAMAGED).exists();
+        && matches!(sums, Ok(Some(_)))
+        && !state_file::may_exist(&path.join(DAMAGED));
     BackupInfo {
         name: name.to_string(),
         time: timespec::format_utc(name.unix_seconds),
@@ -81,21 +85,29 @@ fn info(dir: &Path, name: BackupName) -> BackupInfo {
         verified,
         is_denied,
         meta,
+        unreadable,
+    }
+}
+
+/// `None` if the file does not exist.
+fn file_size(path: &Path) -> Result<Option<u64>, HostError> {
+    match std::fs::metadata(path) {
+        Ok(metadata) if metadata.is_file() => Ok(Some(metadata.len())),
+        Ok(_) => Err(file_error("read", path.display())(ErrorKind::IsADirectory.into())),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(file_error("examine", path.display())(error)),
     }
 }
 
 pub(super) fn file_names(dir: &Path) -> Result<Vec<String>, BackupError> {
-    let entries = std::fs::read_dir(dir).map_err(file_error("read", dir.display()))?;
-    // Backup names are always UTF-8, so other names are skipped.
-    Ok(entries
-        .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
-        .collect())
+    let missing = || file_error("read", dir.display())(nix::errno::Errno::ENOENT.into());
+    Ok(state_file::list(dir)?.ok_or_else(missing)?)
 }
 
 /// Removes a directory with its content; does nothing if it does not exist.
 pub(super) fn remove_tree(path: &Path) -> Result<(), BackupError> {
     match std::fs::remove_dir_all(path) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => Ok(removed.map_err(file_error("remove", path.display()))?),
     }
 }

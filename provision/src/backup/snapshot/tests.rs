@@ -153,6 +153,13 @@ fn create_in(dir: &Path, client: &mut MemberClient) -> BackupError {
     create(client, &options, Reference::NotNeeded).expect_err("no backup")
 }
 
+fn expired(dir: &Path, retention: Retention, clock: ClockReading) -> crate::backup::retention::Expired {
+    use crate::backup::{pruning, retention};
+
+    let backups = pruning::qualities(&list(dir).expect("listed"));
+    retention::plan(&backups, &retention::Policy::new(retention, clock)).expired()
+}
+
 /// Prunes all but one backup for each of the last `daily` days. Returns the names of the pruned backups.
 fn prune_to_days(dir: &Path, daily: u32, dry_run: bool) -> Vec<String> {
     let retention = Retention {
@@ -160,7 +167,7 @@ fn prune_to_days(dir: &Path, daily: u32, dry_run: bool) -> Vec<String> {
         daily,
         weekly: 0,
     };
-    let expired = expired(&list(dir).expect("listed"), retention, clock::unix_seconds().into());
+    let expired = expired(dir, retention, clock::unix_seconds().into());
     if !dry_run {
         for backup in expired.backups() {
             remove(dir, &backup, &Author::default()).expect("removed");
@@ -300,11 +307,7 @@ fn pruning_keeps_last_backup_of_previous_cluster() {
         daily: 0,
         weekly: 0,
     };
-    let count = |clock| {
-        super::expired(&list(dir).expect("listed"), keep_one, clock)
-            .names()
-            .len()
-    };
+    let count = |clock| self::expired(dir, keep_one, clock).names().len();
     assert_eq!((count(jumped), count(jumped.now.into())), (0, 1));
 }
 

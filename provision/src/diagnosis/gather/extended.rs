@@ -181,7 +181,7 @@ fn repository(spec: &Spec) -> Result<BackupRepository<'_>, BackupError> {
 #[derive(Clone)]
 struct Bucket {
     url: String,
-    /// Whether it has backups of the member's store.
+    /// Whether it has a verified backup of the member's store.
     has_backup: Observed<bool>,
 }
 
@@ -197,7 +197,11 @@ fn list_bucket(spec: &Spec) -> Result<Bucket, BackupError> {
     }
     let has_backup = match (host.incarnation, host.running) {
         (None, None) => Err("the member does not say which store it has".to_owned()),
-        _ => Ok(stores.into_iter().any(|store| host.is_member_of(store))),
+        // An interrupted upload leaves a directory too.
+        _ => {
+            let mut own = stores.into_iter().filter(|store| host.is_member_of(*store));
+            Ok(own.try_fold(false, |found, store| remote.has_verified(store).map(|has| found || has))?)
+        }
     };
     Ok(Bucket {
         url: remote.display_url(),

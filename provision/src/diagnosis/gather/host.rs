@@ -377,6 +377,15 @@ fn own_certificate(spec: &Spec, dir: &CertDir, status: &CertificateStatus) -> Ce
     }
 }
 
+/// Nothing says whose they are, so each host that may read the directory names them.
+fn unreadable_backups(local: &LocalBackups<'_>, errors: &mut ReadErrors) -> Vec<(String, String)> {
+    let all = errors.keep(backup::list(local.dir)).unwrap_or_default();
+    all.into_iter()
+        .filter(|backup| !backup.is_denied)
+        .filter_map(|backup| Some((local.dir.join(backup.name).display().to_string(), backup.unreadable?)))
+        .collect()
+}
+
 fn backups(
     spec: &Spec,
     local: &LocalBackups<'_>,
@@ -411,6 +420,11 @@ fn backups(
     let is_listed = listed.is_ok();
     let backups = Backups {
         set_aside: set_aside.into_iter().flatten().map(|(path, _)| path).collect(),
+        unreadable: if is_listed {
+            unreadable_backups(local, errors)
+        } else {
+            Vec::new()
+        },
         count: listed.as_ref().map_or(0, Vec::len),
         newest: listed.map_err(|error| error.with_advice()).map(|listed| {
             listed.last().map(|newest| Backup {

@@ -319,6 +319,12 @@ impl HostRules<'_> {
             );
         }
 
+        for (path, why) in &backups.unreadable {
+            let remove = Remedy::run(shell_command!["rm", "-r", path]).after("check that you do not need that backup");
+            let (cause, effect) = ("the metadata of a backup cannot be read", "no job removes that backup");
+            self.add(State::Notice, cause, why, effect, remove);
+        }
+
         if let Some(displacement) = &backups.displacement {
             let mut detail = format!("{} keeps {}", displacement.dir, pluralize(backups.count, "backup"));
             if !backups.set_aside.is_empty() {

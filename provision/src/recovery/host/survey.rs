@@ -141,7 +141,10 @@ impl Rebuild<'_> {
         {
             let _ = records.add(Ahead::of_backup(meta, meta.storage_prefix(), clock::unix_seconds()));
         }
-        records.undecided().cloned()
+        match recovery.host.running.or(stored) {
+            Some(serving) => records.finding(serving),
+            None => records.undecided().cloned(),
+        }
     }
 
     /// Builds a snapshot with the stored writes that the incarnation `serving` lacks.
