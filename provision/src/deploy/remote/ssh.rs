@@ -9,6 +9,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::time::Duration;
@@ -29,22 +30,47 @@ const OUTPUT_BYTES_MAX: u64 = 64 << 20;
 /// How many lines may wait for the thread that collects them.
 const LINES_QUEUED_MAX: usize = 256;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-/// Parts of the messages with which `ssh` reports that a host does not respond, also through a jump host.
-const NETWORK_ERRORS: [&str; 5] = [
-    "connect to host",
-    "connect failed",
-    "Could not resolve hostname",
-    "timed out",
-    "not responding",
+/// How `ssh`, or that of a jump host, begins the report of a failed attempt to connect.
+const ATTEMPTS: [&str; 3] = [
+    "ssh: connect to host ",
+    "ssh: Could not resolve hostname ",
+    "channel 0: open failed: connect failed: ",
 ];
-/// The same for a host that has accepted the connection, and then dropped it.
+/// The causes of such a failure that show that the host is gone, in the words of glibc, musl and the BSDs. Others, such as
+/// a resolver that does not respond or a wrong `BindAddress`, say nothing about the host.
+const NO_HOST: [&str; 11] = [
+    "Connection timed out",
+    "Operation timed out",
+    "No route to host",
+    "Host is down",
+    "Host is unreachable",
+    "Network is unreachable",
+    "Network unreachable",
+    "Name or service not known",
+    "No address associated with hostname",
+    "Name does not resolve",
+    "nodename nor servname provided, or not known",
+];
+/// Parts of the messages about a host that has accepted the connection, and then dropped it.
 const DROPPED: [&str; 3] = ["Broken pipe", "Connection closed", "Connection reset"];
 /// All that `ssh` says about a failed jump host, because `ControlPersist` discards the messages of that connection.
 const PROXY_CLOSED: &str = "UNKNOWN port 65535";
-const OPTIONS: [&str; 9] = [
+/// How the lines begin that `ssh -v` adds.
+const VERBOSE: [&str; 5] = [
+    "debug",
+    "OpenSSH_",
+    "Authenticated to",
+    "Transferred:",
+    "Bytes per second",
+];
+/// The options on which a result depends. They override the operator's configuration.
+const OPTIONS: [&str; 15] = [
+    // The messages tell a dead host from one that rejects the login. ERROR would hide that of a failed proxy.
+    "LogLevel=INFO",
     // The hosts are contacted in parallel, so their prompts would mix.
     "BatchMode=yes",
     "ConnectTimeout=15",
+    "ConnectionAttempts=1",
     "ServerAliveInterval=5",
     "ServerAliveCountMax=6",
     // One login for all scripts: firewalls limit new connections, and hardware keys need a touch for each.
@@ -53,6 +79,19 @@ const OPTIONS: [&str; 9] = [
     "ClearAllForwardings=yes",
     "RemoteCommand=none",
     "RequestTTY=no",
+    "EscapeChar=none",
+    "ForwardX11=no",
+    "Tunnel=no",
+    // A local command shares the input and the output of the script.
+    "PermitLocalCommand=no",
+];
+/// Like [`OPTIONS`], but OpenSSH before 9.6 rejects some of them. `IgnoreUnknown` would replace the operator's own list.
+const NEWER_OPTIONS: [&str; 5] = [
+    "StdinNull=no",
+    "SessionType=default",
+    "ForkAfterAuthentication=no",
+    "LogVerbose=none",
+    "ChannelTimeout=none",
 ];
 
 /// A private directory for the sockets of shared connections; removed on drop.
@@ -223,9 +262,8 @@ impl Ssh {
             command.arg("-F").arg(config);
         }
         // The first value of an option counts.
-        command
-            .args(options)
-            .args(OPTIONS.into_iter().flat_map(|option| ["-o", option]));
+        let fixed = OPTIONS.iter().chain(known_newer_options());
+        command.args(options).args(fixed.flat_map(|option| ["-o", *option]));
         command.arg("-S").arg(&self.socket);
         command.arg("--").arg(&self.destination);
         command
@@ -306,6 +344,12 @@ impl Ssh {
             Ok(reply)
         } else if !has_started && reply.stderr.contains(PROXY_CLOSED) {
             Err(self.explain_proxy(&self.connect_unshared().unwrap_or(reply.stderr)))
+        } else if reply.code != SSH_FAILED {
+            let last = last_line(&reply.stderr);
+            let cause = format!("it accepts the login, but runs no command ({last})");
+            Err(SshError::Other(
+                CommandError::failed(cause).hint(Hint::run("check", self.login())),
+            ))
         } else {
             Err(self.explain(&reply.stderr, has_started))
         }
@@ -373,7 +417,8 @@ impl Ssh {
 
     /// Connects without a shared connection, and returns the messages.
     fn connect_unshared(&self) -> Option<String> {
-        let mut command = self.command(&["-o", "ControlMaster=no", "-o", "ControlPersist=no"]);
+        // Unlike an option, `-v` reaches the ssh of a `ProxyJump`, whose `LogLevel` may hide its message.
+        let mut command = self.command(&["-v", "-o", "ControlMaster=no", "-o", "ControlPersist=no"]);
         // `BatchMode` does not reach the jump host's ssh, which must not ask on the terminal.
         command.env("SSH_ASKPASS", "false").env("SSH_ASKPASS_REQUIRE", "force");
         let output = command.arg("true").stdin(Stdio::null()).output().ok()?;
@@ -389,7 +434,8 @@ impl Ssh {
 
     /// Only a jump host that has tried the host knows that it is unreachable.
     fn explain_proxy(&self, stderr: &str) -> SshError {
-        let mut lines = stderr.lines().map(str::trim).filter(|line| !line.is_empty());
+        let is_message = |line: &&str| !line.is_empty() && !VERBOSE.iter().any(|start| line.starts_with(start));
+        let mut lines = stderr.lines().map(str::trim).filter(is_message);
         if let Some(line) = lines.clone().find(|line| line.contains("open failed: connect failed")) {
             return self.explain(line, false);
         }
@@ -402,11 +448,7 @@ impl Ssh {
     /// The cause of a failed connection, and the next step.
     fn explain(&self, stderr: &str, has_started: bool) -> SshError {
         let failed = |cause: &str, advice: &str| CommandError::failed(cause).hint(Hint::run(advice, self.login()));
-        let last = stderr
-            .lines()
-            .map(str::trim)
-            .rfind(|line| !line.is_empty())
-            .unwrap_or("no message");
+        let last = last_line(stderr);
         SshError::Other(if has_started {
             failed(
                 "the connection was lost during a command, which may still be running",
@@ -432,12 +474,40 @@ impl Ssh {
                 &format!("it responds, but has dropped the connection ({last})"),
                 "sshd does that for some minutes after failed logins (PerSourcePenalties), so wait, and check",
             )
-        } else if stderr.trim().is_empty() || NETWORK_ERRORS.iter().any(|words| stderr.contains(words)) {
+        } else if ATTEMPTS.iter().any(|start| last.starts_with(start))
+            && NO_HOST.iter().any(|cause| last.ends_with(cause))
+        {
             return SshError::Unreachable(failed(&format!("it is unreachable ({last})"), "check"));
         } else {
             failed(&format!("ssh failed ({last})"), "check")
         })
     }
+}
+
+fn last_line(stderr: &str) -> &str {
+    let mut lines = stderr.lines().map(str::trim);
+    lines.rfind(|line| !line.is_empty()).unwrap_or("no message")
+}
+
+/// Those of the [`NEWER_OPTIONS`] that this machine's `ssh` has. `-G` prints its defaults, and connects nowhere.
+fn known_newer_options() -> &'static [&'static str] {
+    static KNOWN: OnceLock<Vec<&str>> = OnceLock::new();
+    KNOWN.get_or_init(|| {
+        // An `ssh` that cannot do this fails in the next call too, which reports that.
+        let shown = Command::new("ssh")
+            .args(["-G", "-F", "/dev/null", "localhost"])
+            .output();
+        options_among(&shown.map(|shown| shown.stdout).unwrap_or_default())
+    })
+}
+
+fn options_among(defaults: &[u8]) -> Vec<&'static str> {
+    let defaults = String::from_utf8_lossy(defaults);
+    let is_known = |option: &&str| {
+        let mut keywords = defaults.lines().filter_map(|line| line.split(' ').next());
+        keywords.any(|keyword| option.to_lowercase().starts_with(&format!("{keyword}=")))
+    };
+    NEWER_OPTIONS.into_iter().filter(is_known).collect()
 }
 
 fn forward_lines(pipe: Option<impl Read + Send + 'static>, is_stderr: bool, sender: SyncSender<(String, bool)>) {
@@ -489,7 +559,35 @@ mod tests {
         check("admin@bastion: Permission denied (publickey).", false);
         check("Host key verification failed.", false);
         check("ssh: connect to host bastion port 22: No route to host", false);
+        check("", false);
         check("channel 0: open failed: connect failed: No route to host", true);
+    }
+
+    #[test]
+    fn older_ssh_gets_only_the_options_that_it_knows() {
+        assert!(options_among(b"user root\nloglevel INFO\n\n").is_empty());
+        assert_eq!(options_among(b"stdinnull no\nloglevel INFO\n"), ["StdinNull=no"]);
+    }
+
+    #[test]
+    #[ignore = "needs ssh"]
+    fn configuration_of_the_operator_changes_no_option_on_which_a_result_depends() {
+        prerequisites::require!("ssh");
+        let effective = |text: &str| {
+            let dir = tempfile::tempdir().expect("a directory");
+            let config = dir.path().join("config");
+            std::fs::write(&config, text).expect("a file");
+            let control = ControlDir::create(Some(config)).expect("a directory");
+            let shown = control.ssh("db-1").command(&["-G"]).output().expect("ssh runs");
+            assert!(shown.status.success(), "{shown:?}");
+            let lines = shown.stdout.lines().map(|line| line.expect("text"));
+            Vec::from_iter(lines.filter(|line| !line.starts_with("controlpath") && !line.starts_with("ignoreunknown")))
+        };
+        let hostile = "IgnoreUnknown *\nUseKeychain yes\nLogLevel QUIET\nLogVerbose *\nStdinNull yes\nSessionType none\n\
+                       ForkAfterAuthentication yes\nChannelTimeout session=1\nConnectionAttempts 99\nConnectTimeout 1\n\
+                       PermitLocalCommand yes\nRequestTTY force\nRemoteCommand tmux\nBatchMode no\nEscapeChar a\n\
+                       ForwardX11 yes\nTunnel yes\nControlMaster ask\nControlPersist no\nLocalForward 1 localhost:1\n";
+        assert_eq!(effective(hostile), effective(""));
     }
 
     #[test]
@@ -499,7 +597,7 @@ mod tests {
         for stderr in [
             "ssh: connect to host db-1 port 22: No route to host",
             "ssh: Could not resolve hostname db-1: Name or service not known",
-            "Connection timed out during banner exchange",
+            "ssh: connect to host db-1 port 22: Connection timed out",
         ] {
             assert!(
                 matches!(ssh.explain(stderr, false), SshError::Unreachable(_)),
@@ -510,6 +608,11 @@ mod tests {
             "ssh: connect to host db-1 port 22: Connection refused",
             "kex_exchange_identification: Connection closed by remote host",
             "Connection reset by 10.0.0.1 port 22",
+            "",
+            "Connection timed out during banner exchange",
+            "ssh: Could not resolve hostname db-1: Temporary failure in name resolution",
+            "bind 192.0.2.1: Cannot assign requested address\nssh: connect to host db-1 port 22: failure",
+            "ssh: connect to host bastion port 22: No route to host\nproxy dialer did not pass back a connection",
         ] {
             assert!(matches!(ssh.explain(stderr, false), SshError::Other(_)), "{stderr}");
         }
