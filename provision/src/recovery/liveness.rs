@@ -38,11 +38,14 @@ pub(super) enum Response {
 }
 
 /// What the log archive in the bucket says about its cluster. It grows only while there is a quorum.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub(super) struct ArchiveActivity {
     /// The time up to which it reaches.
     pub(super) end: Option<UnixTime>,
     pub(super) has_grown: bool,
+    /// Why it is unknown whether the archive grows. Releases before 0.6.0 do not report that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) error: Option<String>,
 }
 
 /// How the log archive is observed.
@@ -136,6 +139,13 @@ impl Liveness {
             if liveness.archive.has_grown || (earlier_end.is_some() && liveness.archive.end > earlier_end) {
                 let cause = format!(
                     "the log archive of cluster {} is growing, so that cluster still serves elsewhere",
+                    origin.cluster
+                );
+                return Err(refusal(&cause, &suspects));
+            }
+            if let Some(error) = &liveness.archive.error {
+                let cause = format!(
+                    "cluster {} may still serve elsewhere, because its log archive cannot be watched: {error}",
                     origin.cluster
                 );
                 return Err(refusal(&cause, &suspects));

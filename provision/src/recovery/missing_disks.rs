@@ -15,16 +15,9 @@ use crate::output::{Output, StepStatus};
 pub(super) fn check(situation: &Situation, request: &Request, output: &Output) -> Result<(), CommandError> {
     let (mut losses, mut notes) = (Vec::new(), Vec::new());
     for (member, observation) in situation.observed() {
-        for missing in &observation.obstacles.missing_file_systems {
-            losses.extend(missing.loss(&member.name));
-            notes.push(format!("{}: {missing}. Its data is not used", member.name));
-        }
-        if let Some(error) = &observation.obstacles.file_system_error {
-            notes.push(format!(
-                "{}: it is unknown whether a disk that is not mounted has its data: {error}",
-                member.name
-            ));
-        }
+        let (own_losses, own_notes) = observation.obstacles.disk_losses(&member.name);
+        losses.extend(own_losses);
+        notes.extend(own_notes);
     }
     guard::require_flags(&losses, &request.consents)?;
 

@@ -54,7 +54,7 @@ impl<'a> BackupRepository<'a> {
             settings,
             directory,
             remote: remote.map(|remote| RemoteBackups::open(remote, bar)).transpose()?,
-            local: if directory.exists() {
+            local: if crate::host::state_file::may_exist(directory) {
                 super::list(directory)?
             } else {
                 Vec::new()

@@ -73,7 +73,7 @@ impl<'a> HostReader<'a> {
             });
         }
 
-        if !self.member.data_dir().join("member").exists() {
+        if !crate::host::state_file::may_exist(&self.member.data_dir().join("member")) {
             return;
         }
         if let Some(damage) = self.member.has_service().then(server_damage).flatten() {

@@ -7,11 +7,9 @@ use crate::deploy::observe::Host;
 pub(super) fn guard(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
     let mut losses = Vec::new();
     for host in hosts {
-        for missing in host.state.observation().obstacles.missing_file_systems {
-            losses.extend(missing.loss(host.name()));
-            plan.notes
-                .push(format!("{}: {missing}. Its data is not used", host.name()));
-        }
+        let (own_losses, notes) = host.state.observation().obstacles.disk_losses(host.name());
+        losses.extend(own_losses);
+        plan.notes.extend(notes);
     }
 
     let open = guard::without_consent(&losses, &intent.consents);

@@ -239,8 +239,13 @@ pub(super) fn find_obstacles_to_start(observer: Observer<'_>, observation: &mut 
     let obstacles = &mut observation.obstacles;
     obstacles.is_suspended = process_status.is_some_and(|status| status.contains("\nState:\tT"));
     // Nobody can mount a disk that was erased.
-    obstacles.is_disk_unmounted =
-        is_data_disk_unmounted(spec) || (has_inactive_mount(dirs) && !can_format_data_disk(spec));
+    let has_inactive_mount = has_inactive_mount(dirs).unwrap_or_else(|error| {
+        if !dirs.data.join("member").is_dir() {
+            obstacles.file_system_error = Some(error.to_string());
+        }
+        false
+    });
+    obstacles.is_disk_unmounted = is_data_disk_unmounted(spec) || (has_inactive_mount && !can_format_data_disk(spec));
     match data_origin::find_missing(spec, dirs, Path::new(paths::MAINTENANCE_DIR)) {
         Ok(missing) => obstacles.missing_file_systems = missing,
         Err(error) => obstacles.file_system_error = Some(error.to_string()),
@@ -264,7 +269,7 @@ pub(super) fn find_obstacles_to_start(observer: Observer<'_>, observation: &mut 
 }
 
 /// Whether `/etc/fstab` or a unit has a file system for these directories that is not mounted.
-fn has_inactive_mount(dirs: MemberDirs<'_>) -> bool {
+fn has_inactive_mount(dirs: MemberDirs<'_>) -> Result<bool, crate::host::HostError> {
     let ancestors = [dirs.data].into_iter().chain(dirs.wal).flat_map(Path::ancestors);
     // Distributions ship a unit for /tmp that may be unused.
     let paths: Vec<String> = ancestors
@@ -272,7 +277,7 @@ fn has_inactive_mount(dirs: MemberDirs<'_>) -> bool {
         .map(|path| path.display().to_string())
         .collect();
     let is_inactive = |mount: &UnitReport| !mount.is_missing && mount.sub_state != "mounted";
-    systemd::is_running() && systemd::unit_reports(&paths).is_ok_and(|mounts| mounts.iter().any(is_inactive))
+    Ok(systemd::is_running() && systemd::unit_reports(&paths)?.iter().any(is_inactive))
 }
 
 /// Looks only at the server's own files: root owns others, such as `lost+found`.

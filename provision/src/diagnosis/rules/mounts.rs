@@ -1,8 +1,34 @@
 //! The findings about a file system that had a member's data, and is no longer mounted there.
 
 use crate::command::Hint;
+use crate::command::guard::{Consent, Loss};
+use crate::diagnosis::observation::Obstacles;
 use crate::diagnosis::{Finding, Member, Remedy, Situation, State};
 use crate::host::data_origin::MissingFileSystem;
+
+impl Obstacles {
+    /// What a command gives up if it takes the empty directories of `host` for lost data, and a note on each file system
+    /// that it then does without.
+    pub(crate) fn disk_losses(&self, host: &str) -> (Vec<Loss>, Vec<String>) {
+        let missing = &self.missing_file_systems;
+        let mut losses = Vec::from_iter(missing.iter().filter_map(|missing| missing.loss(host)));
+        let mut notes = Vec::from_iter(
+            missing
+                .iter()
+                .map(|missing| format!("{host}: {missing}. Its data is not used")),
+        );
+
+        if let Some(error) = &self.file_system_error {
+            let note = format!("{host}: it is unknown whether a disk that is not mounted has its data: {error}");
+            losses.push(Loss {
+                consent: Consent::Discard(format!("disks-of-{host}")),
+                text: format!("{note}. To keep the data of such a disk, mount it"),
+            });
+            notes.push(note);
+        }
+        (losses, notes)
+    }
+}
 
 impl Member {
     fn awaited_disk(&self) -> Option<&MissingFileSystem> {

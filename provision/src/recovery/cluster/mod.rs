@@ -422,7 +422,7 @@ fn was_given_up(host: &Host, hosts: &[Host]) -> bool {
 fn need_setup_to_read(hosts: &[Host]) -> bool {
     let has_kept_backups = |host: &Host| {
         let dir = host.remote.run(&Script::FindDir(host.spec().backup.dir.as_str()));
-        dir.is_ok_and(|dir| !dir.is_empty()) && host.has_backups()
+        !dir.is_ok_and(|dir| dir.is_empty()) && host.has_backups()
     };
     let has_unread_data = |host: &Host| host.present.is_none() && (host.state.has_data || has_kept_backups(host));
 

@@ -29,7 +29,11 @@ pub(super) fn watch(
         return Ok(ArchiveActivity::default());
     }
     let storage = archive::open(settings, dir, origin)?;
-    let Some(head) = storage.list()?.into_iter().max_by_key(Segment::end) else {
+    let listed = storage.list().or_else(|_| {
+        std::thread::sleep(POLL_INTERVAL);
+        storage.list()
+    });
+    let Some(head) = listed?.into_iter().max_by_key(Segment::end) else {
         return Ok(ArchiveActivity::default());
     };
 
@@ -37,6 +41,7 @@ pub(super) fn watch(
         return Ok(ArchiveActivity {
             end: Some(head.end()),
             has_grown: false,
+            error: None,
         });
     }
 
@@ -54,14 +59,16 @@ pub(super) fn watch(
 
     let next_end = |end: UnixTime| {
         let deadline = Deadline::within(wait);
-        while !deadline.remaining().is_zero() {
+        loop {
             std::thread::sleep(POLL_INTERVAL);
-            let listed = storage.list_after(head)?.iter().map(Segment::end).max();
-            if listed > Some(end) {
-                return Ok(listed);
+            // A listing has all segments after `head`, so only the failure of the last one leaves the question open.
+            let listed = storage.list_after(head);
+            match listed.map(|segments| segments.iter().map(Segment::end).max()) {
+                Ok(later) if later > Some(end) => return Ok(later),
+                last if deadline.remaining().is_zero() => return last.map(|_| None),
+                Ok(_) | Err(_) => {}
             }
         }
-        Ok(None)
     };
     follow(head.end(), overdue, next_end)
 }
@@ -77,6 +84,7 @@ fn follow(
         return Ok(ArchiveActivity {
             end: Some(end),
             has_grown: false,
+            error: None,
         });
     };
 
@@ -85,6 +93,7 @@ fn follow(
     Ok(ArchiveActivity {
         end: later.or(Some(end)),
         has_grown: later.is_some(),
+        error: None,
     })
 }
 

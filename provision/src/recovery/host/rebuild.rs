@@ -167,9 +167,13 @@ impl<'a> Rebuild<'a> {
         contacts
     }
 
-    /// A bucket that fails gives no sign of life. The survey has reported it.
+    /// The error is a part of the result, because the operator can overrule it.
     pub(in crate::recovery) fn watch_archive(&self, origin: StoragePrefix, watch: Watch) -> ArchiveActivity {
-        archive_watch::watch(&self.spec.backup, self.backup_dir(), origin, watch, self.output).unwrap_or_default()
+        let watched = archive_watch::watch(&self.spec.backup, self.backup_dir(), origin, watch, self.output);
+        watched.unwrap_or_else(|error| ArchiveActivity {
+            error: Some(error.with_advice()),
+            ..ArchiveActivity::default()
+        })
     }
 
     /// Replaces the data of the stopped member, and starts it. The new cluster has a new ID, which keeps the old members

@@ -9,7 +9,7 @@ use crate::backup::{BackupMeta, RemoteBackups, space_for_restore};
 use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Spec, StoragePrefix};
-use crate::host::is_data_disk_unmounted;
+use crate::host::{is_data_disk_unmounted, state_file};
 
 /// A survey of this host, with a snapshot of its newest source. Only one may exist at a time, because all use the same
 /// scratch directory.
@@ -104,7 +104,7 @@ impl Rebuild<'_> {
 
     /// A member is read from a copy in the backup directory, which a plan does not create.
     pub(super) fn survey_without_backup_dir(&self) -> Survey {
-        if !self.member.data_dir().join("member").exists() {
+        if !state_file::may_exist(&self.member.data_dir().join("member")) {
             return Survey::default();
         }
         let why = format!("{} does not exist yet", self.backup_dir().display());
