@@ -7,6 +7,9 @@ use crate::command::{ErrorKind, Failure, Hint, shell_command};
 use crate::config::ByteSize;
 use crate::host::{HostError, ToolError};
 
+/// Stored records and other releases have these words, by which `is_lack_of_space` knows the cause.
+pub(super) const LACK_OF_SPACE: &str = "not enough space";
+
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupError {
     #[error(transparent)]
@@ -14,7 +17,7 @@ pub(crate) enum BackupError {
     #[error(transparent)]
     Host(#[from] HostError),
     #[error(
-        "not enough space for a backup or its copies in {dir}: about {} are missing{}",
+        "{LACK_OF_SPACE} for a backup or its copies in {dir}: about {} are missing{}",
         missing.rounded(),
         if *is_beside_server { ", because the server's share of that disk stays free" } else { "" }
     )]
@@ -24,7 +27,7 @@ pub(crate) enum BackupError {
         is_beside_server: bool,
     },
     #[error(
-        "not enough space in {dir}, and no backup is removed for it, because the last removal has made no space; \
+        "{LACK_OF_SPACE} in {dir}, and no backup is removed for it, because the last removal has made no space; \
          snapshots of that file system are the likely cause"
     )]
     SpaceNotFreed { dir: String, marker: String },

@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn loopback_is_listed_and_localhost_resolves_to_it() {
-        let own = own_addresses();
+        let own = own_addresses().expect("listed");
         let loopback = IpAddr::from([127, 0, 0, 1]);
         assert!(own.contains(&loopback), "{own:?}");
         let localhost = resolve("localhost").expect("resolved");

@@ -52,6 +52,7 @@ pub(crate) struct Measurements {
     pub(crate) data: DataState,
     pub(crate) peers: Vec<PeerLink>,
     pub(crate) names: Vec<ResolvedName>,
+    /// Empty if they are unknown: a host has at least its loopback address.
     pub(crate) own_addresses: BTreeSet<IpAddr>,
     pub(crate) host_name: Option<String>,
     /// The SRV records of the members; `None` without DNS discovery.
@@ -103,7 +104,7 @@ pub(crate) fn measure(spec: &Spec, options: &CheckOptions, mut progress: impl Fn
         baseline: baseline(&baseline_file()),
         ports,
         firewall: firewall(spec),
-        own_addresses: own_addresses(),
+        own_addresses: own_addresses().unwrap_or_default(),
         host_name: host_name(),
         certificates: spec.tls.is_on().then(|| certificates(spec)),
         srv: others.srv_domain.as_deref().map(srv_targets),

@@ -7,13 +7,13 @@ use std::net::{IpAddr, UdpSocket};
 pub(crate) use dialer::primary_address;
 use nix::sys::socket::{AddressFamily, SockaddrLike};
 
+use super::{HostError, file_error};
 use crate::config::{Host, HttpUrl};
 
 /// The addresses of this host's interfaces.
-pub(crate) fn own_addresses() -> BTreeSet<IpAddr> {
-    let Ok(interfaces) = nix::ifaddrs::getifaddrs() else {
-        return BTreeSet::new();
-    };
+pub(crate) fn own_addresses() -> Result<BTreeSet<IpAddr>, HostError> {
+    let interfaces =
+        nix::ifaddrs::getifaddrs().map_err(|errno| file_error("list", "the host's addresses")(errno.into()))?;
     let address = |interface: nix::ifaddrs::InterfaceAddress| {
         let address = interface.address?;
         match address.family()? {
@@ -22,19 +22,17 @@ pub(crate) fn own_addresses() -> BTreeSet<IpAddr> {
             _ => None,
         }
     };
-    interfaces.filter_map(address).collect()
+    Ok(interfaces.filter_map(address).collect())
 }
 
 /// Those that other hosts can use.
-pub(crate) fn network_addresses() -> Vec<IpAddr> {
+pub(crate) fn network_addresses() -> Result<Vec<IpAddr>, HostError> {
     let is_local = |address: &IpAddr| match address {
         IpAddr::V4(address) => address.is_loopback(),
         IpAddr::V6(address) => address.is_loopback() || address.is_unicast_link_local(),
     };
-    own_addresses()
-        .into_iter()
-        .filter(|address| !is_local(address))
-        .collect()
+    let all = own_addresses()?.into_iter();
+    Ok(all.filter(|address| !is_local(address)).collect())
 }
 
 /// Binding a socket also works in the sandbox of a unit, which may not list the interfaces.

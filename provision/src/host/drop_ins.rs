@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Target;
+use super::{HostError, Target, state_file};
 use crate::paths::SERVER_UNIT;
 
 /// The directories of units. A drop-in in a later one hides a drop-in of the same name in an earlier one.
@@ -29,22 +29,40 @@ pub(crate) fn server_drop_ins(target: &Target) -> Vec<DropInSetting> {
 }
 
 /// The settings in the order in which systemd applies them, without those that an empty assignment has reset.
+/// [`unreadable_drop_ins`] has the files that are left out.
 pub(crate) fn unit_drop_ins(target: &Target, unit: &str) -> Vec<DropInSetting> {
-    let mut files = BTreeMap::new();
+    read(target, unit).0
+}
+
+pub(crate) fn unreadable_drop_ins(target: &Target, unit: &str) -> Vec<HostError> {
+    read(target, unit).1
+}
+
+fn read(target: &Target, unit: &str) -> (Vec<DropInSetting>, Vec<HostError>) {
+    let (mut files, mut errors) = (BTreeMap::new(), Vec::new());
     for dir in UNIT_DIRS.map(|dir| format!("{dir}/{unit}.d")) {
-        let entries = std::fs::read_dir(target.path(&dir)).into_iter().flatten();
-        for name in entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()) {
-            if name.ends_with(".conf") {
-                files.insert(name.clone(), format!("{dir}/{name}"));
+        match state_file::list(&target.path(&dir)) {
+            Ok(names) => {
+                let names = names.into_iter().flatten().filter(|name| name.ends_with(".conf"));
+                files.extend(names.map(|name| (name.clone(), format!("{dir}/{name}"))));
             }
+            Err(error) => errors.push(error),
         }
     }
+
     let mut settings = Vec::new();
     for file in files.values() {
-        let text = std::fs::read_to_string(target.path(file)).unwrap_or_default();
-        parse(file, &text, &mut settings);
+        match state_file::read_bytes(&target.path(file)) {
+            // A comment in another encoding does not keep systemd from reading the rest.
+            Ok(content) => parse(
+                file,
+                &String::from_utf8_lossy(&content.unwrap_or_default()),
+                &mut settings,
+            ),
+            Err(error) => errors.push(error),
+        }
     }
-    settings
+    (settings, errors)
 }
 
 /// One assignment in a unit file.
@@ -112,6 +130,17 @@ pub(crate) fn split_words(text: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unreadable_drop_in_is_reported_and_hides_no_other() {
+        let root = tempfile::tempdir().expect("temporary directory");
+        let dir = root.path().join("etc/systemd/system/a.service.d");
+        std::fs::create_dir_all(dir.join("1.conf")).expect("a directory");
+        std::fs::write(dir.join("2.conf"), b"# \xe4\nNice=1\n").expect("a file");
+        let (settings, errors) = read(&Target::Tree(root.path().to_owned()), "a.service");
+        assert_eq!((settings.len(), errors.len()), (1, 1));
+        assert!(errors[0].to_string().contains("1.conf"));
+    }
 
     #[test]
     fn quotes_continuations_comments_and_resets_follow_systemd() {

@@ -55,7 +55,9 @@ pub(crate) use data_disk::{
     DiskStep, attach_data_disk, can_format_data_disk, check_data_disk, disk_steps, grow_data_disk,
     is_data_disk_unmounted, pending_data_device,
 };
-pub(crate) use drop_ins::{Directive, DropInSetting, parse_directives, server_drop_ins, split_words, unit_drop_ins};
+pub(crate) use drop_ins::{
+    Directive, DropInSetting, parse_directives, server_drop_ins, split_words, unit_drop_ins, unreadable_drop_ins,
+};
 pub(crate) use member_dirs::MemberDirs;
 pub(crate) use real::RealHost;
 pub(crate) use replace::{Ownership, parent_dir, remove_if_present, replace_file, sync_parent};

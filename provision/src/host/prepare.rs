@@ -284,14 +284,15 @@ fn from_layers(
 /// The `*.toml` files in a directory of the target, ordered by name.
 fn read_drop_ins(global: &GlobalArguments, dir: &str) -> Result<Vec<Layer>, CommandError> {
     let dir = in_target(global, dir);
-    let entries = match std::fs::read_dir(&dir) {
+    let entries = match std::fs::read_dir(&dir).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
         Ok(entries) => entries,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         // Going on without the files could drop a setting such as `encrypt_to`.
         Err(source) => return Err(ConfigUnreadable { path: dir, source }.into()),
     };
     let mut files: Vec<PathBuf> = entries
-        .filter_map(|entry| Some(entry.ok()?.path()))
+        .iter()
+        .map(std::fs::DirEntry::path)
         .filter(|path| path.extension().is_some_and(|end| end == "toml"))
         .collect();
     files.sort();

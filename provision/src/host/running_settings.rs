@@ -40,11 +40,17 @@ impl RunningSettings {
             .iter()
             .filter(|drop_in| drop_in.key == "EnvironmentFile")
         {
-            let text =
-                std::fs::read_to_string(host.target().path(drop_in.value.trim_start_matches('-'))).unwrap_or_default();
-            for name in assignments(&text).keys() {
-                settings.reloadable.remove(name.trim());
+            match super::state_file::read_bytes(&host.target().path(drop_in.value.trim_start_matches('-'))) {
+                Ok(content) => {
+                    for name in assignments(&String::from_utf8_lossy(&content.unwrap_or_default())).keys() {
+                        settings.reloadable.remove(name.trim());
+                    }
+                }
+                Err(_) => settings.reloadable.clear(),
             }
+        }
+        if !super::drop_ins::unreadable_drop_ins(host.target(), crate::paths::SERVER_UNIT).is_empty() {
+            settings.reloadable.clear();
         }
         Some(settings)
     }

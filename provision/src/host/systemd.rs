@@ -66,7 +66,7 @@ pub(super) fn unit(target: &Target, name: &str) -> Result<UnitFacts, HostError> 
                 ..UnitFacts::default()
             })
         }
-        Target::Live => Ok(parse_unit(&show(name, UNIT_PROPERTIES)?)),
+        Target::Live => Ok(parse_unit(split_units(&show(name, UNIT_PROPERTIES)?, &[name])?[0])),
     }
 }
 
@@ -98,8 +98,22 @@ pub(super) fn units(target: &Target, names: &[&str]) -> Result<Vec<UnitFacts>, H
         return names.iter().map(|name| unit(target, name)).collect();
     }
     let shown = systemctl(target).args(["show", UNIT_PROPERTIES]).args(names).run()?;
-    // An empty line separates two units.
-    Ok(shown.stdout_text().split("\n\n").map(parse_unit).collect())
+    let shown = shown.stdout_text();
+    Ok(split_units(&shown, names)?.into_iter().map(parse_unit).collect())
+}
+
+/// The properties of each unit, which an empty line separates. Even a unit that does not exist has a state, so output
+/// without one must not pass for a stopped unit.
+fn split_units<'a>(shown: &'a str, names: &[impl AsRef<str>]) -> Result<Vec<&'a str>, HostError> {
+    let mut units = shown.split("\n\n");
+    let mut next = |name: &str| match units.next() {
+        Some(properties) if !property(properties, "ActiveState").is_empty() => Ok(properties),
+        _ => Err(HostError::NotShown {
+            origin: "systemctl".to_owned(),
+            what: format!("the state of {name}"),
+        }),
+    };
+    names.iter().map(|name| next(name.as_ref())).collect()
 }
 
 fn show(name: &str, properties: &str) -> Result<String, HostError> {

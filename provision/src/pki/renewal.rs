@@ -232,11 +232,11 @@ pub(crate) fn init(dir: &CertDir, cluster: &str, now: u64) -> Result<Certificate
 
 /// Clients of a wildcard listener may use any address of the host. Only the host with the CA gets them, because the
 /// others may ask only for the names that their token has allowed.
-fn add_own_addresses(request: &mut CertificateSpec, spec: &Spec, host: &str) {
+fn add_own_addresses(request: &mut CertificateSpec, spec: &Spec, host: &str) -> Result<(), PkiError> {
     if request.role != LeafRole::Server || !spec.listen.client.iter().any(HttpUrl::is_wildcard) {
-        return;
+        return Ok(());
     }
-    for name in network_addresses()
+    for name in network_addresses()?
         .iter()
         .map(IpAddr::to_string)
         .chain([host.to_owned()])
@@ -245,6 +245,7 @@ fn add_own_addresses(request: &mut CertificateSpec, spec: &Spec, host: &str) {
             request.names.push(name);
         }
     }
+    Ok(())
 }
 
 fn issue_certificates(
@@ -286,7 +287,7 @@ fn issue_certificates(
         let authority = dir.authority()?;
         let issuer = TrustedCas::read(authority.pem()).map_err(PkiError::refused)?;
         for (mut request, why) in wanted(Some(&issuer)) {
-            add_own_addresses(&mut request, spec, host);
+            add_own_addresses(&mut request, spec, host)?;
             let key = key(dir, &request, keys)?;
             let pem = authority.sign(&request, &key.pair, clock)?;
             let installed = install_certificate(dir, &request, why, &pem, &key.pem, &trust, now)?;

@@ -257,11 +257,13 @@ impl Unread {
     }
 }
 
-/// Whether `text` gives a lack of space as the reason for a failure. Hosts of all releases report that only as text.
+/// Whether `text` gives a lack of space as the reason for a failure. The server's tools, the records of drills and hosts of
+/// earlier releases report that only as text.
 pub(crate) fn is_lack_of_space(text: &str) -> bool {
-    ["not enough space", "No space left on device"]
-        .iter()
-        .any(|part| text.contains(part))
+    let is_errno = |errno| text.contains(&format!("(os error {errno})"));
+    text.contains(crate::backup::error::LACK_OF_SPACE)
+        || text.contains("No space left on device")
+        || [nix::libc::ENOSPC, nix::libc::EDQUOT].into_iter().any(is_errno)
 }
 
 pub(crate) fn writes(count: u64) -> String {

@@ -55,7 +55,7 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         adoption_notes: adoption.notes,
         other_etcd: adoption.other.map(|found| found.map(other_etcd)),
         is_adopting: adoption::is_unfinished()?,
-        addresses: own_addresses(),
+        addresses: own_addresses()?,
         has_data: has_data(spec) || has_data(&wanted) || is_data_disk_unmounted(&wanted),
         record: recorded_state(&RealHost::open(None)?)?.cluster,
         is_binary_stale: running

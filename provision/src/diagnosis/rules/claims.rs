@@ -81,7 +81,10 @@ impl Claim {
                 Ok(access) if !has_file_users && access.lacks_reference() => return Some(Gap::NoClientRecord),
                 access => error_of(Some(access)),
             },
-            Claim::Configuration => error_of(observation.units.as_ref()),
+            Claim::Configuration => match &observation.extended.drift {
+                Some(Err(failure)) => Some(failure.error.clone()),
+                Some(Ok(_)) | None => error_of(observation.units.as_ref()),
+            },
             Claim::Backups => error_of(evidence.is_in_bucket.as_ref()).or(error_of(evidence.other_store.as_ref())),
             Claim::Readable => observation.read_errors.first().cloned(),
         };

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use provision_base::text::pluralize;
 
+use crate::backup::newest::is_lack_of_space;
 use crate::command::{Hint, ShellCommand, shell_command};
 use crate::diagnosis::observation::{Backups, Cure, Drift, Unit};
 use crate::diagnosis::{BackupAge, Finding, Member, Observation, Remedy, State};
@@ -206,17 +207,22 @@ impl HostRules<'_> {
         }
         if let Some(Err(invalid)) = &extended.drift {
             let remedy = Remedy::run(shell_command!["provision", "plan"]).after("correct it");
-            let finding = self.finding(
-                State::ChangesPending,
-                "the edited configuration is invalid",
-                NO_EFFECT,
-                remedy,
-            );
-            self.findings.push(
-                finding
-                    .detail(&invalid.error)
-                    .with_exit(Exit::from_code(invalid.exit_code.into())),
-            );
+            let exit = Exit::from_code(invalid.exit_code.into());
+            let (state, cause, effect) = match exit {
+                Exit::BadConfiguration => (State::ChangesPending, "the edited configuration is invalid", NO_EFFECT),
+                Exit::Failed => (
+                    State::Degraded,
+                    "the host cannot be compared with its configuration",
+                    "no change can be applied",
+                ),
+                _ => (
+                    State::ChangesPending,
+                    "provision plan refuses the configuration",
+                    NO_EFFECT,
+                ),
+            };
+            let finding = self.finding(state, cause, effect, remedy);
+            self.findings.push(finding.detail(&invalid.error).with_exit(exit));
         }
         if let Some(Ok(drift)) = &extended.drift
             && let Some(detail) = drift.describe()
@@ -359,7 +365,7 @@ impl HostRules<'_> {
             let newest = backups.newest.iter().flatten().next().map(|newest| newest.unix_seconds);
             let has_tested_newest = |(time, why): &(u64, String)| {
                 let had_wrong_clock = *time > self.observation.unix_seconds;
-                newest <= Some(*time) && !had_wrong_clock && !why.starts_with("not enough space")
+                newest <= Some(*time) && !had_wrong_clock && !is_lack_of_space(why)
             };
             let remedy = if recorded.is_some_and(has_tested_newest) {
                 back_up().note("to have a new backup for the next drill")

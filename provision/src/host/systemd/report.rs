@@ -51,8 +51,7 @@ pub(crate) fn unit_reports(names: &[String]) -> Result<Vec<UnitReport>, HostErro
     let request = systemctl(&Target::Live).args(["show", UNIT_PROPERTIES, STATE_PROPERTIES, FURTHER_PROPERTIES]);
     let shown = request.args(names).run()?.stdout_text();
 
-    // An empty line separates two units.
-    let units = names.iter().zip(shown.split("\n\n"));
+    let units = names.iter().zip(super::split_units(&shown, names)?);
     Ok(units.map(|(name, properties)| report(name, properties)).collect())
 }
 

@@ -1,6 +1,8 @@
 //! Reports where `systemctl disable` or a drop-in overrides a setting, and names the key to use instead. The variables of
 //! the server are in [`super::drop_ins`].
 
+use std::collections::BTreeSet;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -9,7 +11,7 @@ use crate::config::Spec;
 use crate::host::facts::unit_name;
 use crate::host::prepare::PreparedTarget;
 use crate::host::render::jobs::{Job, jobs};
-use crate::host::unit_drop_ins;
+use crate::host::{unit_drop_ins, unreadable_drop_ins};
 use crate::output::Output;
 use crate::paths::SERVER_UNIT;
 use crate::setup::plan::disabled_by_operator;
@@ -83,7 +85,16 @@ pub(crate) fn find(prepared: &PreparedTarget) -> Vec<Override> {
             .iter()
             .any(|file| unit_name(&file.path) == Some(unit))
     };
-    for (unit, directive, setting) in directives_with_settings(&prepared.configuration.spec) {
+    let directives = directives_with_settings(&prepared.configuration.spec);
+    let units = BTreeSet::from_iter(directives.iter().map(|(unit, ..)| unit));
+    for error in units
+        .into_iter()
+        .flat_map(|unit| unreadable_drop_ins(&prepared.facts.target, unit))
+    {
+        let text = format!("it is unknown whether a drop-in overrides the configuration: {error}");
+        overrides.push(Override::new(WarningTopic::DropIn, &text, json!({})));
+    }
+    for (unit, directive, setting) in directives {
         let drop_ins = unit_drop_ins(&prepared.facts.target, &unit);
         if is_installed(&unit)
             && let Some(found) = drop_ins.iter().rfind(|found| found.key == directive)

@@ -70,7 +70,7 @@ fn earlier_banners() -> String {
 }
 
 fn identity() -> Vec<String> {
-    let addresses: Vec<String> = network_addresses().iter().map(IpAddr::to_string).collect();
+    let addresses: Vec<String> = network_addresses().iter().flatten().map(IpAddr::to_string).collect();
     let addresses = (!addresses.is_empty()).then(|| addresses.join(", "));
     let key = fs::read_to_string(HOST_KEY).ok();
     let rows = [
