@@ -7,8 +7,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use consensus::{Entry, EntryKind, Index, Term};
 use member::{AppliedChanges, ApplyLoop, ApplyOptions, ApplyOutcome, ApplyStartState, to_conf_state};
+use mvcc::CompactionState;
 use proto::holdfastpb::PastEntry;
-use state_machine::{StateMachine, StateMachineSettings};
+use state_machine::{StateMachine, StateMachineError, StateMachineSettings};
 use storage::disk::Disk;
 use storage::{StorageError, Store};
 
@@ -19,6 +20,10 @@ use crate::{CommandError, time_format};
 
 /// Operations per commit.
 const COMMIT_OPERATIONS: u64 = 100_000;
+/// A compaction reads the whole database, so it waits until the entries since the last one have an eighth of that size.
+const COMPACTION_DIVISOR: u64 = 8;
+/// The records that one step of a compaction examines.
+const COMPACTION_STEP: usize = 10_000;
 /// The minimum lease TTL in seconds with the default election timeout.
 const LEASE_TTL_MIN: i64 = 2;
 /// The learner limit only affects the member list, which a restore replaces anyway.
@@ -131,7 +136,15 @@ impl Replay {
         cut: ReplayEnd,
         mut on_applied: impl FnMut(AppliedChanges, Option<i64>),
     ) -> Result<(), CommandError> {
+        let mut bytes_since_compaction = 0;
         archive.for_each_entry(cut, |entry, time| {
+            let is_scheduled = self.apply_loop.machine_mut().store().compaction_state() != CompactionState::Idle;
+            if is_scheduled && bytes_since_compaction >= self.store.committed().size() / COMPACTION_DIVISOR {
+                self.compact()?;
+                bytes_since_compaction = 0;
+            }
+            bytes_since_compaction += entry.data.len() as u64;
+
             self.apply(&to_entry(entry))?;
             let second = time.map(|time| time.second.cast_signed());
             self.second = second.or(self.second);
@@ -152,6 +165,18 @@ impl Replay {
 
     pub(super) fn revision(&self) -> i64 {
         self.apply_loop.machine().view().revision().0
+    }
+
+    /// Deletes what the log's compactions have given up. Otherwise the database would grow by the whole log.
+    fn compact(&mut self) -> Result<(), CommandError> {
+        loop {
+            let state = self.apply_loop.machine_mut().store().compact_step(COMPACTION_STEP);
+            match state.map_err(StateMachineError::from)? {
+                CompactionState::Idle => return self.commit_rest(),
+                CompactionState::AwaitingCommit => self.commit()?,
+                CompactionState::Runnable | CompactionState::Scanning => {}
+            }
+        }
     }
 
     fn commit_rest(&mut self) -> Result<(), CommandError> {
