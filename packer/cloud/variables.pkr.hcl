@@ -29,13 +29,13 @@ variable "debian_release" {
 
 variable "use_local_disk" {
   type        = bool
-  description = "Sets node.use_local_disk: members of clusters keep their data on the instance's local SSD, if it has one."
-  default     = true
+  description = "Sets node.use_local_disk: members of clusters keep their data on the instance's local SSD, if it has one. A stop of the instance erases that disk."
+  default     = false
 }
 
 variable "accept_network_storage" {
   type        = bool
-  description = "Sets preflight.accept_network_storage. If false, an instance without a local SSD does not start its server."
+  description = "Sets preflight.accept_network_storage. If false, the server starts only with use_local_disk and a local SSD."
   default     = true
 }
 

@@ -64,7 +64,7 @@ checks! {
         question: "Does the data survive when the machine is stopped?",
         why: "The local disk of a cloud instance is fast, but it is erased when the instance is stopped or its host fails.",
         measured: "The NVMe or SCSI model of the disk (AWS instance storage, Google local SSD, Azure direct disk), and /dev/disk/azure/resource.",
-        threshold: "ok: a physical machine's disk, or network storage. Warns: an ephemeral disk. Fails: an ephemeral disk with backup.enabled = false. Not determined: no device was found, or the host cannot see what is behind it.",
+        threshold: "ok: a physical machine's disk, or network storage. Warns: an ephemeral disk. Fails: an ephemeral disk with backup.enabled = false, or under a single member without backup.remote. Not determined: no device was found, or the host cannot see what is behind it.",
         fix: "Keep backups on another system and run three members, so that a member that lost its data can be replaced from the others.",
         source: "the cloud providers' documentation of instance storage",
     }

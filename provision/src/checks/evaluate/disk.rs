@@ -10,7 +10,7 @@ use crate::checks::fsync::{self, FsyncRound};
 use crate::checks::machine::Machine;
 use crate::checks::measure::Measurements;
 use crate::checks::measure_error::MeasureError;
-use crate::config::{ByteSize, CheckId, Spec};
+use crate::config::{ByteSize, CheckId, Cluster, Spec};
 use crate::host::device::{Filesystem, LeafDevice, LeafKind, PathStorage};
 
 /// Synced writes per second: what a busy member needs, and the minimum for any member.
@@ -131,7 +131,11 @@ pub(super) fn ephemeral(spec: &Spec, machine: &Machine, storage: &StorageResult)
         };
     };
     let value = format!("{}: {}", leaf.name, leaf.evidence);
-    if spec.backup.enabled {
+    if spec.backup.enabled && spec.cluster == Cluster::Single && spec.backup.remote.is_none() {
+        Finding::new(id, Verdict::Fail, value, THRESHOLD).advice(
+            "the disk is erased when the instance stops: use another disk, set backup.remote, or run three members",
+        )
+    } else if spec.backup.enabled {
         Finding::new(id, Verdict::Warn, value, THRESHOLD)
             .advice("the disk is erased when the instance stops: keep backups on another system and run three members")
     } else {

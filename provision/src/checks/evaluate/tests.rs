@@ -160,13 +160,18 @@ fn worst_device_in_the_stack_determines_the_verdict() {
 }
 
 #[test]
-fn ephemeral_disk_fails_without_backups() {
+fn ephemeral_disk_fails_without_a_copy_on_another_system() {
     let id = CheckId::DiskEphemeral;
     let cloud = |measured: &mut Measurements| {
         storage_mut(measured).leaves.push(leaf(LeafKind::LocalEphemeral));
     };
     check(id, Verdict::Ok, |_| {});
-    check(id, Verdict::Warn, cloud);
+    check(id, Verdict::Fail, cloud);
+    let bucket = "backup.remote = { kind = 's3', endpoint = 'https://s3.example.net', bucket = 'backups', \
+                  region = 'us-east-1', credentials = 'credential:s3', encrypt_to = [] }";
+    check_with(bucket, id, Verdict::Warn, cloud);
+    let cluster = include_str!("../../../tests/golden/static-five/config.toml");
+    check_with(cluster, id, Verdict::Warn, cloud);
     let without = "[backup]\nenabled = false\n";
     check_with(without, id, Verdict::Fail, cloud);
     check_with(without, id, Verdict::Ok, |_| {});
@@ -461,7 +466,7 @@ fn disk_that_cannot_be_seen_is_not_determined() {
     }
     check(CheckId::DiskDevice, Verdict::Ok, in_guest(LeafKind::LocalEphemeral));
     check(CheckId::DiskEphemeral, Verdict::Ok, in_guest(LeafKind::Remote));
-    check(CheckId::DiskEphemeral, Verdict::Warn, in_guest(LeafKind::Memory));
+    check(CheckId::DiskEphemeral, Verdict::Fail, in_guest(LeafKind::Memory));
 }
 
 #[test]
