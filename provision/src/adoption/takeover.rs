@@ -14,7 +14,7 @@ use super::login;
 use super::results::AdoptedMember;
 use super::rollback::list_members;
 use super::selection::{Candidates, Wanted};
-use crate::backup::commands;
+use crate::backup::{commands, first_backup};
 use crate::client::{MemberAddress, MemberClient, health};
 use crate::clock;
 use crate::command::confirm::{finish_plan_only, prompt_yes_no};
@@ -208,6 +208,7 @@ fn finish(global: &GlobalArguments, record: &AdoptionRecord, output: &Output) ->
     record.require_members(&members)?;
     dependents?;
     kubeadm?;
+    first_backup::make(&spec, output);
     if matches!(record.keeper, Supervisor::Unit(_)) {
         let text = format!(
             "{} stays active as an empty unit, and refuses to stop or restart. Use holdfast.service in your runbooks",

@@ -139,7 +139,8 @@ impl LocalBackups<'_> {
         if !self.is_configured_dir() || self.futile_removal()?.is_some() {
             return Ok(Vec::new());
         }
-        let removable = removable_in_dir(*self, NO_RETENTION)?;
+        let spec = &self.settings_for_shortage();
+        let removable = removable_in_dir(LocalBackups { spec, ..*self }, NO_RETENTION)?;
         Ok(removable.backups().map(|backup| self.with_size(backup)).collect())
     }
 

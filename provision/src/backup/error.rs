@@ -58,6 +58,9 @@ pub(crate) enum BackupError {
     NoTimestamps,
     #[error("the member belongs to a new incarnation of the cluster")]
     NewIncarnation,
+    /// A default archive cannot grow now, for this reason.
+    #[error("{0}")]
+    ArchivePaused(String),
     #[error("{store} already has objects at {key}, from another host of this cluster")]
     NameTaken { store: String, key: String },
     #[error(transparent)]
@@ -96,6 +99,7 @@ impl Failure for BackupError {
             | BackupError::TimedOut { .. }
             | BackupError::Host(_)
             | BackupError::SpaceNotFreed { .. }
+            | BackupError::ArchivePaused(_)
             | BackupError::InsufficientSpace { .. } => ErrorKind::Failed,
         }
     }

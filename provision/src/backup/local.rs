@@ -55,7 +55,7 @@ impl<'a> LocalBackups<'a> {
         Author::of_host(self.spec, self.state)
     }
 
-    fn host(&self) -> HostIdentity {
+    pub(super) fn host(&self) -> HostIdentity {
         HostIdentity::new(self.spec, None, self.spec.data_dir.as_path(), self.state)
     }
 

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::command::Failure;
 use crate::config::{Retention, Spec, StoragePrefix};
+use crate::host::backup_place::is_archived;
 use crate::host::clock_doubt::{CLOCK_RECORD, ClockReading, ClockRecord};
 use crate::host::maintenance::runs::write_state_file;
 use crate::host::state_file;
@@ -49,6 +50,9 @@ fn observe_dir(
     let LocalBackups { spec, dir, .. } = local;
     let own = local.own()?;
     let mut backups = qualities(&own);
+    for name in qualities(&local.bases_among(&own)).into_keys() {
+        backups.insert(name, Quality::ArchiveBase);
+    }
     for name in qualities(&snapshot::list(dir)?).into_keys() {
         backups.entry(name).or_insert(Quality::Foreign);
     }
@@ -57,7 +61,7 @@ fn observe_dir(
     policy.protection = protection(spec, dir);
 
     // An archive in a bucket has its base backups there.
-    if spec.backup.archive.enabled && spec.backup.remote.is_none() {
+    if is_archived(spec, dir) && spec.backup.remote.is_none() {
         let repository = BackupRepository::open(&spec.backup, dir, ProgressLine::new(PHASE, false))?;
         let metas = own.iter().filter_map(BackupInfo::verified_meta);
         for id in BTreeSet::from_iter(metas.map(BackupMeta::storage_prefix)) {

@@ -36,6 +36,8 @@ pub(super) enum Quality {
     Unreadable,
     /// It is not this host's to remove.
     Foreign,
+    /// A default archive has made it, and removes it too. It replaces no other.
+    ArchiveBase,
 }
 
 /// The backups that a rollback protects. Until the operator has decided, any of them may have the writes that the cluster
@@ -93,6 +95,13 @@ pub(crate) struct Expired(BTreeSet<BackupName>);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Removable(BackupName);
 
+impl Removable {
+    /// A base of a default archive, which the retention does not manage.
+    pub(super) fn archive_base(name: BackupName) -> Removable {
+        Removable(name)
+    }
+}
+
 impl fmt::Display for Removable {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(formatter)
@@ -137,7 +146,7 @@ impl Quality {
     fn content(self) -> Option<(StoragePrefix, u64)> {
         match self {
             Quality::Trusted { store, revision } | Quality::Doubtful { store, revision } => Some((store, revision)),
-            Quality::Invalid | Quality::Unreadable | Quality::Foreign => None,
+            Quality::Invalid | Quality::Unreadable | Quality::Foreign | Quality::ArchiveBase => None,
         }
     }
 
@@ -197,6 +206,7 @@ pub(super) fn plan(backups: &BTreeMap<BackupName, Quality>, policy: &Policy) -> 
         match quality {
             Quality::Foreign => Some(KeepReason::OtherHost),
             Quality::Unreadable => Some(KeepReason::Unreadable),
+            Quality::ArchiveBase => Some(KeepReason::ArchiveBase),
             // The clock has been changed, and it is unknown which of the two times is correct.
             _ if name.unix_seconds > now => Some(KeepReason::FutureDated),
             Quality::Trusted { .. } => trusted.get(name).copied(),

@@ -43,10 +43,12 @@ impl LocalBackups<'_> {
         let other_archives: u64 = other_archives.sum();
 
         let own = self.stored_bytes(&division.own) + allocated_bytes(&self.scratch());
-        usage.backups = usage.backups.map(|_| ByteSize::from_bytes(own));
+        let bases = self.stored_bytes(&self.bases_among(&division.own));
+        usage.backups = usage.backups.map(|_| ByteSize::from_bytes(own.saturating_sub(bases)));
         usage.archive = usage
             .archive
-            .map(|all| ByteSize::from_bytes(all.bytes().saturating_sub(other_archives)));
+            .map(|all| ByteSize::from_bytes(all.bytes().saturating_sub(other_archives) + bases));
+        usage.is_archive_default = self.has_default_archive();
 
         // A full file system does not show its reserve, but the last backup has measured it.
         let measured = division
@@ -90,16 +92,20 @@ impl LocalBackups<'_> {
 
     /// Refuses a backup of `size` that would not even leave the server space for its next writes.
     pub(super) fn check_headroom(&self, size: ByteSize, output: &Output) -> Result<(), BackupError> {
-        let missing = || self.shares().map(|shares| shares.missing_for_server(size.bytes()));
-        if (1..=total_bytes(&self.expired()?)).contains(&missing()?) {
-            prune_dir(*self, output)?;
+        let missing = |shares: &Shares| shares.missing_for_server(size.bytes());
+        self.shorten_archive(&missing, output)?;
+        let shares = self.shares()?;
+        if (1..=total_bytes(&self.expired()?) + shares.default_archive()).contains(&missing(&shares)) {
+            self.prune(output)?;
+            self.yield_archive(&missing, output)?;
         }
-        refuse_if_missing(self.dir, missing()?, 0)
+        refuse_if_missing(self.dir, missing(&self.shares()?), 0)
     }
 
     /// Makes space for a backup of `size`, or refuses it. Returns the names of the displaced backups.
     pub(super) fn prepare_backup(&self, size: ByteSize, output: &Output) -> Result<Vec<String>, BackupError> {
         let missing = |shares: &Shares| shares.missing_to_run(size.bytes());
+        self.shorten_archive(&missing, output)?;
         let shares = self.shares()?;
         if missing(&shares) == 0 {
             return Ok(Vec::new());
@@ -108,8 +114,11 @@ impl LocalBackups<'_> {
         // Nothing is given up for a backup that could not be made anyway.
         let removable = total_bytes(&self.candidates()?).max(total_bytes(&self.expired()?));
         let mut displaced = Vec::new();
-        if shares.missing_after_freeing(removable, size.bytes()) == 0 {
-            prune_dir(*self, output)?;
+        if shares.missing_after_freeing(removable + shares.default_archive(), size.bytes()) == 0 {
+            self.prune(output)?;
+            if missing(&self.shares()?) > 0 {
+                self.remove_archive(output)?;
+            }
             displaced = self.displace(&missing, output)?;
         }
 
@@ -131,8 +140,10 @@ impl LocalBackups<'_> {
         mut displaced: Vec<String>,
         output: &Output,
     ) -> Result<(), BackupError> {
-        // The archive grows into this space too.
-        let wants_space = self.spec.drill.enabled || self.spec.backup.archive.enabled;
+        self.expire_bases(output)?;
+
+        // A required archive grows into this space too.
+        let wants_space = self.spec.drill.enabled || self.spec.backup.archive.is_required();
         let for_drill = if wants_space {
             drill_space(self.spec, size).bytes()
         } else {
@@ -141,7 +152,7 @@ impl LocalBackups<'_> {
         let missing = |shares: &Shares| shares.missing_to_keep(for_drill);
 
         if missing(&self.shares()?) > 0 && self.is_configured_dir() {
-            prune_dir(*self, output)?;
+            self.prune(output)?;
             displaced.extend(self.displace(&missing, output)?);
         }
         if displaced.is_empty() && self.is_configured_dir() {
@@ -184,8 +195,16 @@ impl LocalBackups<'_> {
         Ok(total_bytes(&self.in_servers_share()?))
     }
 
+    /// Removes the [`LocalBackups::expired`] backups.
+    fn prune(&self, output: &Output) -> Result<(), BackupError> {
+        let spec = &self.settings_for_shortage();
+        prune_dir(LocalBackups { spec, ..*self }, output).map(drop)
+    }
+
+    /// The backups that the retention does not keep, and that only a default archive may need.
     fn expired(&self) -> Result<Vec<Candidate>, BackupError> {
-        Ok(expired_in_dir(*self)?
+        let spec = &self.settings_for_shortage();
+        Ok(expired_in_dir(LocalBackups { spec, ..*self })?
             .backups()
             .map(|backup| self.with_size(backup))
             .collect())

@@ -58,14 +58,15 @@ pub(super) fn check_backup(raw: &RawBackup, data_dir: &AbsolutePath, validator: 
         let message = format!("backup.retention must keep at least one backup, and at most {RETENTION_MAX} per class");
         validator.reject(raw.retention.as_ref().map(Spanned::span), message);
     }
+    let enabled = raw.enabled.unwrap_or(true);
     Backup {
-        enabled: raw.enabled.unwrap_or(true),
+        enabled,
         on_calendar: Calendar::or_default(raw.on_calendar.as_ref(), "*-*-* 02:00"),
         jitter: raw.jitter.unwrap_or(TimeSpan::from_secs(1800)),
         dir,
         retention,
         remote: raw.remote.as_ref().and_then(|remote| check_remote(remote, validator)),
-        archive: check_archive(&raw.archive, validator),
+        archive: check_archive(&raw.archive, enabled, validator),
         timeout: at_least_a_second("backup.timeout", raw.timeout.as_ref(), 3600, validator),
     }
 }

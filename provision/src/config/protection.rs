@@ -21,6 +21,7 @@ struct Protection {
 
 pub(crate) const CLUSTER_NAME: &str = "cluster.token";
 pub(crate) const TLS: &str = "tls.mode";
+pub(crate) const ARCHIVE: &str = "backup.archive";
 const ENCRYPTION: &str = "backup.remote.encrypt_to";
 const PROTECTIONS: [Protection; 6] = [
     Protection {
@@ -29,9 +30,15 @@ const PROTECTIONS: [Protection; 6] = [
         is_on: |spec| Some(spec.backup.enabled),
     },
     Protection {
-        key: "backup.archive",
+        key: ARCHIVE,
         name: "the log archive",
-        is_on: |spec| Some(spec.backup.archive.enabled),
+        is_on: |spec| {
+            // A default archive needs no consent to go, and replaces a required one where the settings show that it runs.
+            let Backup { archive, remote, .. } = &spec.backup;
+            let runs_by_default =
+                archive.enabled && archive.is_default && (remote.is_some() || spec.data_disk.is_some());
+            (!runs_by_default).then_some(archive.is_required())
+        },
     },
     Protection {
         key: "backup.remote",
@@ -116,7 +123,7 @@ pub(crate) fn lost_encryption(wanted: &Spec) -> Option<SettingLoss> {
 fn shortened_settings(old: &Backup, new: &Backup) -> impl Iterator<Item = &'static str> {
     let (kept, keeps) = (old.retention, new.retention);
     let has_fewer_backups = keeps.hourly < kept.hourly || keeps.daily < kept.daily || keeps.weekly < kept.weekly;
-    let has_shorter_archive = old.archive.enabled && new.archive.enabled && new.archive.keep < old.archive.keep;
+    let has_shorter_archive = old.archive.is_required() && new.archive.enabled && new.archive.keep < old.archive.keep;
     let keys = [
         has_fewer_backups.then_some("backup.retention"),
         has_shorter_archive.then_some("backup.archive.keep"),

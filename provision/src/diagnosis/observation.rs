@@ -10,6 +10,7 @@ use provision_base::image_release::ImageRelease;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::DiskLoss;
 use super::evidence::{DeniedPath, Evidence};
 use crate::backup::ahead::Ahead;
 use crate::backup::{Displacement, LastDrill};
@@ -376,6 +377,8 @@ pub(crate) struct Extended {
     pub(crate) bucket: Option<Observed<String>>,
     /// What the log archive can restore, or why it is not current.
     pub(crate) archive: Option<Observed<String>>,
+    /// What the loss of the data's disk would cost, if no other member had the data. Absent before 0.6.0.
+    pub(crate) loss_without_members: Option<DiskLoss>,
     pub(crate) evidence: Option<Evidence>,
 }
 

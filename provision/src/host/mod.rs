@@ -7,6 +7,7 @@
 mod account;
 pub(crate) mod addresses;
 pub(crate) mod arguments;
+pub(crate) mod backup_place;
 mod binaries;
 pub(crate) mod clock_doubt;
 pub(crate) mod clock_sync;

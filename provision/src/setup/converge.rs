@@ -1,8 +1,9 @@
 //! The one order in which a host is changed: observe, plan, confirm, execute.
 
 use super::execute::turn::{self, Turn};
-use super::plan::{self, Goal, MemberFacts, Plan};
+use super::plan::{self, Goal, MemberFacts, Plan, Step};
 use super::{Activation, Request, confirm, execute, founding, observe};
+use crate::backup::{LocalBackups, first_backup};
 use crate::checks::preflight;
 use crate::client::MemberStatus;
 use crate::command::{CommandError, guard};
@@ -30,6 +31,16 @@ pub(crate) struct Converged {
 }
 
 impl Outcome {
+    /// Makes the first backup if the run has created the store, or has completed an interrupted run that did.
+    pub(crate) fn back_up_new_store(&self, output: &Output) {
+        let Outcome::Done(done) = self else { return };
+        let (spec, plan) = (&done.prepared.configuration.spec, &done.plan);
+        let is_new = plan.steps.iter().any(|step| matches!(step, Step::RequestStore { .. }));
+        if is_new || (!plan.is_empty() && matches!(LocalBackups::configured(spec).newest_store(), Ok(None))) {
+            first_backup::make(spec, output);
+        }
+    }
+
     pub(crate) fn exit(&self) -> Exit {
         match self {
             Outcome::Shown(exit) => *exit,

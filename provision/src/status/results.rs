@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::config::ClusterId;
 use crate::deploy::results::HostResult;
-use crate::diagnosis::{DiagnosisJson, Observation};
+use crate::diagnosis::{DiagnosisJson, DiskLoss, Observation};
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct StatusResult {
@@ -26,6 +26,8 @@ pub(crate) struct StatusResult {
     pub(super) archive_healthy: bool,
     /// The names of the members with a slow disk.
     pub(super) slow_disks: Vec<String>,
+    /// What the loss of this host's data disk would cost now.
+    pub(super) disk_loss: DiskLoss,
     pub(super) diagnosis: DiagnosisJson,
     pub(super) observation: Observation,
 }
@@ -43,6 +45,8 @@ pub(crate) struct StatusWithoutConfiguration {
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct ClusterStatusResult {
     pub(super) hosts: BTreeMap<String, HostResult>,
+    /// What the loss of any one member's data disk would cost now.
+    pub(super) disk_loss: DiskLoss,
     pub(super) diagnosis: DiagnosisJson,
 }
 

@@ -6,9 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nix::sched::{CloneFlags, unshare};
+use nix::sys::signal::Signal;
 use nix::sys::statvfs::statvfs;
 
-use crate::host::Host;
+use crate::archive::{Archiver, next_second};
+use crate::disaster::run;
+use crate::host::{Host, wait_for};
 use crate::member::{Member, single_member};
 
 const MOUNT: &str = "/srv";
@@ -58,6 +61,17 @@ impl Disk {
         let mut rest = File::create(Path::new(MOUNT).join("rest")).expect("a file");
         let _ = (0..512).try_for_each(|_| rest.write_all(&[1; 4096]));
         self.run("sync -f .");
+    }
+
+    fn available(&self) -> u64 {
+        self.run("sync -f .");
+        let found = statvfs(&self.backups()).expect("a file system");
+        found.blocks_available() * found.fragment_size()
+    }
+
+    /// Takes all space but `bytes`.
+    fn leave(&self, bytes: u64) {
+        self.run(&format!("fallocate -l {} filler; touch rest", self.available() - bytes));
     }
 
     pub(crate) fn free(&self) {
@@ -167,4 +181,101 @@ fn snapshot_costs_one_backup_until_it_is_deleted() {
 
     disk.run("btrfs subvolume delete --commit-after snapshot; btrfs subvolume sync .; sync -f .");
     host.backup_on_day(DAYS + 4, "create").expect(0);
+}
+
+/// A host whose backups are on `disk`, so that it has a default archive. It has one backup.
+fn host_with_default_archive(disk: &Disk) -> (tempfile::TempDir, Member, Host) {
+    let (dir, member) = single_member(1, 1_000_000);
+    let host = Host::for_member(&member, "").with_backup_dir(&disk.backups(), "archive = { interval = \"1s\" }");
+    host.backup("create", &[]).expect(0);
+    (dir, member, host)
+}
+
+/// Adds `mib` to the log, and little to the database.
+fn write_burst(member: &Member, mib: u32) {
+    for _ in 0..mib {
+        member.fill(1, 1 << 20);
+        member.compact();
+    }
+}
+
+fn wait_until_archived(host: &Host) {
+    let second = next_second();
+    wait_for("the archive to have the last write", || {
+        host.spans(&[]).last().filter(|span| *span.end() >= second).map(drop)
+    });
+}
+
+fn archive_state(host: &Host) -> serde_json::Value {
+    let text = std::fs::read(host.path("state").join("archive.json")).unwrap_or_default();
+    serde_json::from_slice(&text).unwrap_or_default()
+}
+
+#[test]
+#[ignore = "needs root"]
+fn default_archive_keeps_the_newest_writes_of_a_burst_that_is_larger_than_its_disk() {
+    prerequisites::require!(prerequisites::Need::Root);
+    let disk = Disk::new("mkfs.ext4 -q -m 0");
+    let (_dir, mut member, host) = host_with_default_archive(&disk);
+    let before = host.names();
+    disk.leave(120 * MIB);
+    let mut archiver = Archiver::start(&host);
+
+    for _ in 0..15 {
+        write_burst(&member, 10);
+        assert!(disk.available() > 16 * MIB);
+    }
+    member.put("last", "x");
+    wait_until_archived(&host);
+    assert!(archive_state(&host)["problem"].is_null());
+    archiver.stop(Signal::SIGKILL);
+
+    // The archiver's own backups do not replace the regular one of the same hour.
+    host.backup("prune", &[]).expect(0);
+    assert_eq!(count_gone(&before, &host), 0);
+
+    member.stop(Signal::SIGKILL);
+    std::fs::remove_dir_all(member.data.join("member")).expect("removed");
+    run(&host, "recover", &member.data, &["--confirm=holdfast-cluster"]).expect(0);
+    member.restart();
+    member.leader();
+    assert_eq!(member.get("last"), Some(b"x".to_vec()));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn default_archive_gives_its_space_to_a_backup_and_resumes() {
+    prerequisites::require!(prerequisites::Need::Root);
+    let disk = Disk::new("mkfs.ext4 -q -m 0");
+    let (_dir, member, host) = host_with_default_archive(&disk);
+    let before = host.names();
+    write_burst(&member, 60);
+    host.backup("archive", &["--once"]).expect(0);
+    disk.leave(MIB);
+
+    // A backup that cannot be made anyway costs nothing.
+    let log = || {
+        Command::new("du")
+            .arg(disk.backups().join("log"))
+            .output()
+            .expect("du")
+            .stdout
+    };
+    let archived = log();
+    let (_other_dir, large) = single_member(70, 1_000_000);
+    host.backup("create", &["--endpoint", &large.url]).expect(1);
+    assert_eq!(log(), archived);
+
+    host.backup("create", &[]).expect(0);
+    assert_eq!(count_gone(&before, &host), 0);
+
+    disk.free();
+    disk.leave(MIB);
+    let _archiver = Archiver::start(&host);
+    wait_for("the pause", || archive_state(&host)["pause"].as_str().map(drop));
+    let state = archive_state(&host);
+    assert!(state["problem"].is_null() && state["behind_seconds"] == 0, "{state}");
+
+    disk.free();
+    wait_until_archived(&host);
 }

@@ -275,6 +275,35 @@ fn database_that_is_marked_as_damaged_is_no_source() {
 }
 
 #[test]
+fn empty_first_backup_and_the_archive_recover_the_first_write() {
+    let (_dir, mut member) = single_member(0, 1);
+    let host = Host::for_member(&member, ARCHIVE);
+    host.backup("create", &[]).expect(0);
+    member.put("first", "x");
+    archive(&host);
+    assert_eq!(host.names().len(), 2, "the archive has needed another backup");
+    lose_data(&mut member);
+
+    run(&host, "recover", &member.data, &[CONFIRM]).expect(0);
+    member.restart();
+    member.leader();
+    assert_eq!(member.get("first"), Some(b"x".to_vec()));
+}
+
+#[test]
+fn refusal_of_an_empty_store_names_the_command_that_restores_it() {
+    let (_dir, mut member) = single_member(0, 1);
+    let host = Host::for_member(&member, ARCHIVE);
+    archive(&host);
+    lose_data(&mut member);
+
+    let name = &host.names()[0];
+    let refused = run(&host, "recover", &member.data, &[CONFIRM]).expect(8);
+    refused.expect_text(&format!(r#"["provision","restore","{name}"]"#));
+    run_restore(&host, &member.data, &[name]).expect(0);
+}
+
+#[test]
 fn refusal_of_an_empty_backup_names_the_damaged_segment() {
     let (_dir, mut member) = single_member(0, 1);
     let host = Host::for_member(&member, ARCHIVE);

@@ -26,7 +26,7 @@ wait_until_archived() {
 
 cluster_with_archive_serves_a_writer() {
     write_file_with_bucket /etc/holdfast/s3.keys
-    edit 's/^archive = .*/archive = { enabled = true, interval = "2s" }/'
+    edit 's/^remote = .*/&\narchive = { interval = "2s" }/'
     : >"$HOME_DIR/acknowledged"
     deploy_and_start_writer
     CLUSTER_NAME=$(sed -n 's/^token = "\(.*\)".*/\1/p' "$HOME_DIR/cluster.toml")

@@ -315,8 +315,8 @@ damage_new_backup() {
 }
 
 disable_archive() {
-    on "$1" sed -i '/^backup.archive/s/true/false/' /etc/holdfast/provision.toml
-    expect 0 "" "$1" provision apply --allow disable:backup.archive
+    on "$1" sed -i 's/^backup.archive = .*/backup.archive.enabled = false/' /etc/holdfast/provision.toml
+    expect 0 "" "$1" provision apply
 }
 
 # archive_reaches SECOND

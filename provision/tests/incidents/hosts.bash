@@ -18,6 +18,8 @@ NODES=()
 WRITER=
 # The setting `clients`.
 CLIENTS=
+# The setting `backup.archive`.
+ARCHIVE='{ interval = "2s" }'
 
 # Restarts the script in its own namespaces, and creates the network, the operator's machine and the bucket.
 make_lab() {
@@ -100,8 +102,8 @@ profile = "dev"
 cluster.token = "$CLUSTER_NAME"
 storage.quota = "$QUOTA"
 storage.budgets = { "/budgeted/" = "1MiB" }
-backup.archive = { enabled = true, interval = "2s" }
-backup.remote = $(bucket_setting credential:s3)
+backup.archive = $ARCHIVE
+$([ "${BUCKET:-yes}" = no ] || echo "backup.remote = $(bucket_setting credential:s3)")
 defrag.settle = "1s"
 rolling.pause = "1s"
 preflight.skip = $(skipped_checks)
@@ -137,7 +139,8 @@ deploy_cluster() {
     reinstall "${NODES[@]}"
     {
         common_settings
-        printf '[deploy]\npackages = ["%s"]\nbackup_credentials = "s3.keys"\n' "$(basename "$HOME_DIR"/holdfast_*.deb)"
+        printf '[deploy]\npackages = ["%s"]\n' "$(basename "$HOME_DIR"/holdfast_*.deb)"
+        [ "${BUCKET:-yes}" = no ] || echo 'backup_credentials = "s3.keys"'
         for node in "${NODES[@]}"; do
             printf '[[hosts]]\nname = "%s"\naddress = "%s"\nssh = "admin@%s"\n' "$node" "$(address "$node")" "$(address "$node")"
         done

@@ -127,5 +127,5 @@ bucket_setting() {
 
 # add_bucket_to_file CREDENTIALS: the backups and the log archive go to the bucket.
 add_bucket_to_file() {
-    edit "s|^\[deploy\]|[backup]\narchive = { enabled = true }\nremote = $(bucket_setting "$1")\n\n&\nbackup_credentials = \"s3.keys\"|"
+    edit "s|^\[deploy\]|[backup]\nremote = $(bucket_setting "$1")\n\n&\nbackup_credentials = \"s3.keys\"|"
 }

@@ -46,6 +46,7 @@ use clap::Args;
 use crate::appliance::first_boot::hostname::set_host_name;
 use crate::appliance::seed::SeedDocument;
 use crate::applications::{authentication, single_host};
+use crate::backup::first_backup;
 use crate::checks::preflight;
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock;
@@ -257,6 +258,7 @@ fn start_as_baked(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         authentication::enable(&MemberClient::connect(&MemberAddress::local(&spec))?)?;
     }
     CaCopy::update(&spec)?;
+    first_backup::make(&spec, output);
     Ok(Exit::Done)
 }
 
@@ -309,6 +311,7 @@ fn bootstrap(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandE
         ..Request::bootstrap(BOOTSTRAP_TIMEOUT.as_duration())
     };
     let outcome = converge(global, &request, output).map_err(|error| error.map_hints(for_operator))?;
+    outcome.back_up_new_store(output);
     summary::show(&outcome, output);
     Ok(outcome.exit())
 }

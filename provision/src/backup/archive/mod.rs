@@ -6,6 +6,7 @@
 //! gzip. Segment names carry all the metadata needed to determine the restorable times, so listing the directory is
 //! enough for that.
 
+mod budget;
 mod chain;
 mod download;
 pub(super) mod format_v2;
@@ -14,7 +15,10 @@ mod segment;
 mod storage;
 mod writer;
 
+pub(crate) use budget::{ArchiveUsage, Shortenable, make_room};
 pub(crate) use chain::SegmentChain;
+#[cfg(test)]
+pub(crate) use chain::tests::after as segment_after;
 pub(crate) use download::{DownloadError, download};
 pub(crate) use read_only::is_read_only;
 pub(crate) use segment::{EntryChecksum, Segment, SegmentChecksum};

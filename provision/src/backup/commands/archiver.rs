@@ -2,8 +2,11 @@
 //!
 //! It runs on every host. With a bucket, the leader's host writes the archive, and another host takes over if the
 //! archive falls behind; concurrent archivers do no harm. Without a bucket, each host keeps its own archive.
+//!
+//! A default archive pauses where a required one fails: without space, without timestamps, and while its member is down.
 
 mod session;
+mod shortening;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,13 +19,15 @@ use serde_json::json;
 
 use crate::backup::ahead::Records;
 use crate::backup::archive::{self, Segment, SegmentChain};
+use crate::backup::default_archive::DatabasePeak;
 use crate::backup::locations::BackupDirArguments;
-use crate::backup::{self, BackupError, LogIndex, catalog};
-use crate::client::{LogPosition, MemberAddress, MemberClient};
+use crate::backup::{self, BackupError, LocalBackups, LogIndex, catalog};
+use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError};
 use crate::command::{CommandError, Failure};
 use crate::config::StoragePrefix;
 use crate::exit_code::Exit;
 use crate::host::arguments::{GlobalArguments, TestPaths};
+use crate::host::backup_place::is_archived;
 use crate::host::maintenance;
 use crate::host::maintenance::ArchiveState;
 use crate::host::prepare::{Configuration, WhenMissing, configuration};
@@ -35,6 +40,8 @@ const PHASE: &str = "archive";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often to reread the configuration, check the progress of other hosts, and record the state.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a default archive waits before it looks for space again.
+const PAUSE: Duration = Duration::from_secs(5);
 /// The maximum backoff after a storage error.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// Another host takes over when the archive lags by more than `interval` plus this duration.
@@ -75,6 +82,7 @@ struct Archiver<'a> {
     backup_failed: Option<(Instant, String)>,
     /// Whether the failure to remove old segments has already been logged.
     has_reported_pruning: bool,
+    database_peak: DatabasePeak,
 }
 
 /// The reason why this host is the one that archives.
@@ -104,6 +112,7 @@ pub(crate) fn run(
         failing: None,
         backup_failed: None,
         has_reported_pruning: false,
+        database_peak: DatabasePeak::default(),
     };
     let mut backoff = POLL_INTERVAL;
     loop {
@@ -113,6 +122,18 @@ pub(crate) fn run(
             Ok(()) => continue,
             Err(error) => error,
         };
+        if archiver.may_pause() && is_cause_for_pause(&error) {
+            archiver.record_pause(error.to_string());
+            archiver.sleep(match session::member_error(&error) {
+                Some(_) => POLL_INTERVAL,
+                None => PAUSE,
+            });
+            if is_last || archiver.has_new_configuration() {
+                return archiver.exit();
+            }
+            continue;
+        }
+
         // A restarting member is back quickly, so do not back off.
         let is_member_error = session::member_error(&error).is_some();
         let is_first = archiver.failing.is_none();
@@ -125,10 +146,33 @@ pub(crate) fn run(
         if arguments.once || archiver.failing.is_some_and(|it| it.elapsed() > RESTART_AFTER) {
             return Err(error);
         }
-        clock::wait_for(backoff, || archiver.is_last_run().then_some(()));
+        archiver.sleep(backoff);
         if is_last || archiver.has_new_configuration() {
             return archiver.exit();
         }
+    }
+}
+
+/// Whether `error` is no fault of the archive. A member that does not serve has findings and alerts of its own.
+fn is_cause_for_pause(error: &CommandError) -> bool {
+    use tonic::Code::{PermissionDenied, Unauthenticated};
+
+    match error.downcast_ref() {
+        Some(BackupError::Member(error)) => !matches!(
+            error,
+            MemberError::Tls(_)
+                | MemberError::Refused {
+                    code: PermissionDenied | Unauthenticated,
+                    ..
+                }
+        ),
+        Some(
+            BackupError::ArchivePaused(_)
+            | BackupError::InsufficientSpace { .. }
+            | BackupError::NoTimestamps
+            | BackupError::NewIncarnation,
+        ) => true,
+        _ => false,
     }
 }
 
@@ -142,10 +186,36 @@ fn read_configuration(global: &GlobalArguments, arguments: &ArchiveArguments) ->
     configuration(global, when_missing)
 }
 
-impl Archiver<'_> {
+impl<'a> Archiver<'a> {
     /// Whether to archive the current log and exit.
     fn is_last_run(&self) -> bool {
         self.arguments.once || self.is_stopping.load(Ordering::Relaxed)
+    }
+
+    /// Whether this is the service of a default archive.
+    fn may_pause(&self) -> bool {
+        self.configuration.spec.backup.archive.is_default && !self.arguments.once
+    }
+
+    /// Whether a default archive would be lost together with the data.
+    fn is_idle(&self) -> bool {
+        let spec = &self.configuration.spec;
+        self.may_pause() && !is_archived(spec, self.arguments.backup_dir.dir(spec))
+    }
+
+    fn local_backups(&self) -> LocalBackups<'a> {
+        let arguments = self.arguments;
+        arguments
+            .backup_dir
+            .backups(&self.configuration.spec, &arguments.test_paths)
+    }
+
+    /// Ends early when the process is to stop.
+    fn sleep(&self, duration: Duration) {
+        let end = clock::now() + duration;
+        while clock::now() < end && !self.is_last_run() {
+            std::thread::sleep(POLL_INTERVAL / 2);
+        }
     }
 
     fn must_exit(&self) -> bool {
@@ -172,6 +242,15 @@ impl Archiver<'_> {
 
     /// Waits until this host should be the archiver, then archives the log until that is no longer the case.
     fn run_session(&mut self) -> Result<(), CommandError> {
+        if self.is_idle() {
+            let text = "the log is not archived while the backups are on the data's file system";
+            self.output.log(StepStatus::Ok, PHASE, text, json!({}));
+            while self.is_idle() && !self.must_exit() {
+                self.sleep(CHECK_INTERVAL);
+            }
+            return Ok(());
+        }
+
         let address = MemberAddress::local(&self.configuration.spec);
         let mut member = backup::connect(&address).map_err(BackupError::from)?;
         match self.await_turn(&mut member)? {
@@ -261,7 +340,29 @@ impl Archiver<'_> {
             behind_seconds: behind_seconds.max(now.saturating_sub(failing_since.unwrap_or(now))),
             failing_since,
             problem,
+            pause: None,
         };
+        self.write_state();
+    }
+
+    /// Like [`Archiver::record`], for a default archive that waits. No alert fires for it.
+    fn record_pause(&mut self, reason: String) {
+        let now = clock::unix_seconds();
+        if self.state.pause.as_ref() != Some(&reason) {
+            self.warn(&format!("the archive pauses: {reason}"));
+        } else if now.abs_diff(self.state.unix_seconds) < CHECK_INTERVAL.as_secs() {
+            return;
+        }
+        self.failing = None;
+        self.state = ArchiveState {
+            unix_seconds: now,
+            pause: Some(reason),
+            ..ArchiveState::default()
+        };
+        self.write_state();
+    }
+
+    fn write_state(&self) {
         let path = self.arguments.test_paths.state_file(paths::ARCHIVE_STATE);
         if let Err(error) = maintenance::record_archive_state(&path, &self.state) {
             // A failure to record the state is only logged, because an alert fires when the recorded state becomes

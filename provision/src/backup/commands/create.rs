@@ -72,6 +72,7 @@ enum Occasion {
     Regular,
     BeforeChange,
     BeforeUpgrade,
+    ForDefaultArchive,
 }
 
 pub(super) fn run(
@@ -173,7 +174,7 @@ fn save_locally(
     Ok(path)
 }
 
-/// Makes the base backup of a log archive.
+/// Makes the base backup of a log archive. The caller holds the maintenance lock.
 pub(super) fn base_for_archive(
     configuration: &Configuration,
     backup_dir: &BackupDirArguments,
@@ -190,11 +191,14 @@ pub(super) fn base_for_archive(
         test_paths: test_paths.clone(),
     };
     let spec = &configuration.spec;
-    let timeout = spec.backup.timeout.as_duration();
-    let _lock = wait_for_maintenance_lock(&test_paths.state_dir, timeout, output)?;
-    let endpoint = MemberAddress::local(spec);
-    save(configuration, &arguments, &endpoint, Occasion::Regular, output)?;
-    Ok(())
+    let occasion = if spec.backup.archive.is_default {
+        Occasion::ForDefaultArchive
+    } else {
+        Occasion::Regular
+    };
+    let saved = save(configuration, &arguments, &MemberAddress::local(spec), occasion, output)?;
+    let local = backup_dir.backups(spec, test_paths);
+    Ok(local.mark_base(&saved.path, saved.backup.storage_prefix())?)
 }
 
 /// [`before_change`] may have created files before the service account existed. This gives those files the owner of

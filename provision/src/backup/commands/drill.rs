@@ -17,6 +17,7 @@ use crate::command::{CommandError, Failure};
 use crate::config::{ByteSize, Remote, Spec};
 use crate::exit_code::Exit;
 use crate::host::arguments::TestPaths;
+use crate::host::backup_place::is_archived;
 use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance};
 use crate::host::maintenance::report::deferred;
 use crate::host::space::with_drill_log;
@@ -119,6 +120,12 @@ fn test_newest_backup(
     output: &Output,
 ) -> Result<(), BackupError> {
     let local = arguments.backup_dir.backups(spec, &arguments.test_paths);
+    if local.has_default_archive()
+        && let Some(newest) = local.own()?.last()
+    {
+        let needed = with_drill_log(ByteSize::from_bytes(newest.size)).bytes();
+        local.yield_archive(&|shares| shares.missing_to_run(needed), output)?;
+    }
     let (dir, local_backups) = (local.dir, local.own_or_named()?);
     let newest = local_backups.iter().rev().find_map(|backup| backup.verified_meta());
     let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
@@ -171,9 +178,18 @@ fn test_newest_backup(
             drill.revision = contents.revision;
             drill.keys = contents.keys;
             drill.hash = contents.key_hash.hash;
-            if spec.backup.archive.enabled && can_decrypt_archive(spec) {
+            if is_archived(spec, dir) && can_decrypt_archive(spec) {
                 drop(scratch);
-                match test_point_in_time_restore(spec, arguments, &meta, deadline, output)? {
+                let verdict = match test_point_in_time_restore(spec, arguments, &meta, deadline, output) {
+                    // No space is planned for the test of a default archive.
+                    Err(error @ BackupError::InsufficientSpace { .. }) if spec.backup.archive.is_default => {
+                        let text = format!("the log archive was not tested: {error}");
+                        output.log(StepStatus::Warning, PHASE, &text, json!({}));
+                        Ok(None)
+                    }
+                    verdict => verdict?,
+                };
+                match verdict {
                     Ok(second) => drill.second = second,
                     Err(why) => {
                         drill.passed = false;
@@ -206,15 +222,19 @@ fn test_point_in_time_restore(
     let recovery = Recovery::beside_server(spec, arguments.backup_dir.dir(spec), &arguments.test_paths, output)?;
     let id = meta.storage_prefix();
     let incarnation = recovery.repository.incarnation(id)?;
+
+    // A default archive may have paused for lack of space, or be waiting for its next base backup.
+    let is_required = spec.backup.archive.is_required();
     if let Err(why) = incarnation.plan_to_end()
         && why != Unrestorable::NoBackup
+        && (is_required || why != Unrestorable::Gap)
     {
         return Ok(Err(ReplayFailure::EndUnreachable { why }));
     }
     let spans = to_seconds(&incarnation.spans());
     let is_overdue = clock::unix_seconds()
         > meta.unix_seconds() + ARCHIVE_DELAY_MAX + spec.backup.archive.interval.as_duration().as_secs();
-    if is_overdue && spans.last().is_none_or(|span| *span.end() < meta.usable_from().0) {
+    if is_required && is_overdue && spans.last().is_none_or(|span| *span.end() < meta.usable_from().0) {
         return Ok(Err(ReplayFailure::NothingAfterBackup));
     }
     let count: u64 = spans.iter().map(|span| span.end() - span.start() + 1).sum();

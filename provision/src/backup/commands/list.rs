@@ -16,6 +16,7 @@ use crate::command::{CommandError, ErrorKind};
 use crate::config::{ByteSize, Spec, StoragePrefix};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterArgument, ClusterCall, TestPaths};
+use crate::host::backup_place::is_archived;
 use crate::output::{Output, StepStatus};
 
 #[derive(Debug, Args)]
@@ -133,12 +134,13 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
     output.line(&format!("{} in {location}{exceptions}", pluralize(count, "backup")));
 
     let mut spans = Vec::new();
-    if spec.backup.archive.enabled || arguments.remote {
+    let is_archived = is_archived(spec, directory);
+    if is_archived || arguments.remote {
         let recovery = Recovery::open(spec, directory, spec.data_dir.as_path(), &arguments.test_paths, output)?;
         for incarnation in &incarnations(&recovery, arguments.remote)? {
             spans.extend(show_spans(incarnation, output));
         }
-        if spans.is_empty() && spec.backup.archive.enabled {
+        if spans.is_empty() && is_archived {
             output.line("the log archive cannot restore any time yet; see: journalctl -u holdfast-archive");
         }
     }

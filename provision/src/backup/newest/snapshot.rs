@@ -6,7 +6,7 @@ use super::Position;
 use crate::backup::point_in_time::Recovery;
 use crate::backup::{BackupMeta, ScratchDir};
 use crate::clock::Deadline;
-use crate::command::CommandError;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::StoragePrefix;
 
 /// A verified snapshot.
@@ -32,7 +32,18 @@ impl SelectedSnapshot {
         let description = &self.description;
         match recovery.tool.count_keys(&self.snapshot, deadline.remaining()) {
             Err(error) => Err(recovery.ambiguous(&format!("the keys in {description} cannot be counted ({error})"))),
-            Ok(0) => Err(recovery.ambiguous(&format!("there are no keys in {description}"))),
+            Ok(0) => {
+                let name = self.base.as_ref().map(|base| base.name.as_str());
+                let restore = name.map(|name| {
+                    Hint::run(
+                        "if the store had no keys, or to continue without them",
+                        shell_command!["provision", "restore", name],
+                    )
+                });
+                Err(recovery
+                    .ambiguous(&format!("there are no keys in {description}"))
+                    .with_hints(restore))
+            }
             Ok(keys) => Ok(keys),
         }
     }

@@ -56,6 +56,11 @@ impl Failure for StoreError {
 }
 
 impl StoreError {
+    /// Whether the bucket has reached its quota, or its store has no space. These are the responses of MinIO and Ceph.
+    pub(crate) fn is_full(&self) -> bool {
+        matches!(self, StoreError::Refused { status, code, .. } if *status == 507 || code.ends_with("QuotaExceeded"))
+    }
+
     /// Whether a multipart upload no longer exists.
     pub(super) fn is_absent_upload(&self) -> bool {
         matches!(self, StoreError::Refused { code, .. } if code == "NoSuchUpload")

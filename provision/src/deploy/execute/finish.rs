@@ -88,7 +88,10 @@ pub(crate) fn back_up(context: &Context<'_>, host: &Host, description: &str) -> 
         return Ok(());
     }
     if host.remote.run(&Script::RunBackupUnit).is_err() {
-        let text = &format!("{description} failed; see on that host: journalctl -u holdfast-backup");
+        let is_retried = host.remote.run(&Script::RetryBackupUnit).is_ok();
+        let when = if is_retried { "in a minute" } else { "on its schedule" };
+        let text =
+            &format!("{description} failed; see on that host: journalctl -u holdfast-backup. It is tried again {when}");
         context.show(StepStatus::Warning, host.name(), "backup", text);
         return Ok(());
     }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::Format;
 use super::ssh::{Call, Input};
+use crate::backup::first_backup;
 use crate::config::LeafRole;
 use crate::host::state::Sha256Hex;
 use crate::paths;
@@ -97,6 +98,7 @@ pub(crate) enum Script<'a> {
     DisableUnits,
     RestartArchiver,
     RunBackupUnit,
+    RetryBackupUnit,
     /// Starts the stopped member with `url` as its only client listener, and waits for its quorum. The member stops when
     /// the run ends, which must have taken the locks.
     StartFencedMember {
@@ -153,6 +155,7 @@ impl<'a> Script<'a> {
             Script::DisableUnits => Call::script(UNITS, ["disable-all"]),
             Script::RestartArchiver => Call::script(UNITS, ["restart-archiver"]),
             Script::RunBackupUnit => Call::program(["systemctl", "start", "holdfast-backup.service"]),
+            Script::RetryBackupUnit => Call::program(first_backup::retry_command().iter().map(String::as_str)),
             Script::StartFencedMember { url, seconds } => {
                 Call::script(FENCED_MEMBER, ["start", url, &seconds.to_string()])
             }

@@ -4,20 +4,22 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use super::{Observer, ReadErrors, Scope, TIMEOUT, drift, evidence, join};
+use super::stored::{self, Stored, archive_age_max};
+use super::{Observer, ReadErrors, Scope, drift, evidence, join};
+use crate::backup::BackupError;
 use crate::backup::ahead::{self, Ahead};
 use crate::backup::catalog::{BackupRepository, HostIdentity};
 use crate::backup::newest::Survey;
-use crate::backup::{self, BackupError};
-use crate::client::{MemberAddress, MemberClient};
 use crate::command::Failure;
 use crate::config::{Cluster, Spec};
+use crate::diagnosis::DiskLoss;
 use crate::diagnosis::evidence::Evidence;
 use crate::diagnosis::observation::{Extended, InvalidConfiguration, Observed};
 use crate::host::arguments::GlobalArguments;
+use crate::host::backup_place::is_archived;
+use crate::host::maintenance::ArchiveState;
 use crate::host::prepare::{WhenMissing, prepare};
-use crate::host::render::ARCHIVE_UNIT;
-use crate::host::{ServerBinary, maintenance, systemd, unit_state};
+use crate::host::{ServerBinary, maintenance, systemd};
 use crate::output::Output;
 use crate::pki::{self, PkiInventory};
 use crate::setup::observe::{store, unit_overrides};
@@ -27,9 +29,6 @@ use crate::{clock, paths};
 const BUCKET_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for listing the archive; enough for a week of segments.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
-/// The maximum age of a current archive. The archive of an idle cluster is updated once a minute, and a takeover by
-/// another host takes two minutes.
-const ARCHIVE_AGE_MAX: Duration = Duration::from_secs(180);
 
 /// The errors are those of the parts that have no place of their own for one.
 pub(super) fn observe(
@@ -43,7 +42,7 @@ pub(super) fn observe(
     let spec = observer.spec;
     let other_stores = matches!(scope, Scope::Bucket(_)).then(|| PendingRequest::start(spec, find_other_store));
     let gather_evidence = || matches!(scope, Scope::Bucket(_)).then(|| evidence::observe(observer, server_process));
-    let ((compared, evidence), (bucket, archive)) = join(
+    let ((compared, evidence), (bucket, archive, loss_without_members)) = join(
         || join(|| compare_with_configuration(global), gather_evidence),
         || bucket_and_archive(spec, scope),
     );
@@ -66,6 +65,7 @@ pub(super) fn observe(
         rotation: inventory.and_then(|inventory| inventory.rotation_warning()),
         bucket: bucket.map(|bucket| Ok(bucket?.url)),
         archive,
+        loss_without_members,
         evidence,
         ..compared
     };
@@ -145,28 +145,54 @@ pub(super) fn finish_trial_renewal(spec: &Spec, trial: TrialRenewal, timeout: Du
     };
 }
 
-fn bucket_and_archive(spec: &Spec, scope: Scope<'_>) -> (Option<Observed<Bucket>>, Option<Observed<String>>) {
+fn bucket_and_archive(
+    spec: &Spec,
+    scope: Scope<'_>,
+) -> (Option<Observed<Bucket>>, Option<Observed<String>>, Option<DiskLoss>) {
     let lists_bucket = matches!(scope, Scope::Bucket(_));
     let bucket = (lists_bucket && spec.backup.remote.is_some()).then(|| {
         let list = |spec: &Spec| list_bucket(spec).map_err(|error| error.with_advice());
         PendingRequest::start(spec, list).wait(BUCKET_TIMEOUT)
     });
-    if !spec.backup.archive.enabled {
-        return (bucket, None);
+    let has_archive = is_archived(spec, spec.backup.dir.as_path());
+    if let Some(Err(_)) = &bucket {
+        let problem = "changes cannot be archived, and the archive cannot be read, until the bucket works again";
+        let loss = DiskLoss::unknown("the bucket cannot be used");
+        return (bucket, has_archive.then(|| Err(problem.to_owned())), Some(loss));
     }
 
-    let problem = match maintenance::archive_state(Path::new(paths::ARCHIVE_STATE)) {
-        _ if matches!(bucket, Some(Err(_))) => {
-            Some("changes cannot be archived, and the archive cannot be read, until the bucket works again".to_owned())
-        }
-        Ok(state) => state.and_then(|state| state.problem),
-        Err(error) => Some(error.with_advice()),
+    let listed = lists_bucket.then(|| PendingRequest::start(spec, stored::list).wait(LISTING_TIMEOUT));
+    let (span, loss) = listed
+        .map(|listed| match listed {
+            Ok(Stored { archive, loss }) => (Ok(archive), loss),
+            Err(error) => (Err(error.clone()), DiskLoss::unknown(error)),
+        })
+        .unzip();
+    let archive = if has_archive { archive_verdict(spec, span) } else { None };
+    (bucket, archive, loss)
+}
+
+/// `span` is the result of the listing, if there was one.
+fn archive_verdict(spec: &Spec, span: Option<Observed<Observed<String>>>) -> Option<Observed<String>> {
+    let state = match maintenance::archive_state(Path::new(paths::ARCHIVE_STATE)) {
+        Ok(state) => state,
+        Err(error) => return Some(Err(error.with_advice())),
     };
-    let archive = match problem {
-        Some(problem) => Some(Err(problem)),
-        None => lists_bucket.then(|| PendingRequest::start(spec, restorable_span).wait(LISTING_TIMEOUT)),
+    if let Some(problem) = state.as_ref().and_then(|state| state.problem.clone()) {
+        return Some(Err(problem));
+    }
+    let span = match span? {
+        Ok(span) if spec.backup.archive.is_default => span,
+        listed => return Some(listed.and_then(|span| span)),
     };
-    (bucket, archive)
+
+    // A default archive may be short or paused. It fails only if its archiver has gone silent.
+    let (Ok(text) | Err(text)) = &span;
+    Some(match state {
+        Some(ArchiveState { pause: Some(why), .. }) => Ok(format!("{text}; it pauses: {why}")),
+        Some(state) if clock::unix_seconds().saturating_sub(state.unix_seconds) > archive_age_max(spec) => span,
+        _ => Ok(text.clone()),
+    })
 }
 
 /// An output that shows no progress.
@@ -174,7 +200,7 @@ fn quiet() -> Output {
     Output::from_process(true)
 }
 
-fn repository(spec: &Spec) -> Result<BackupRepository<'_>, BackupError> {
+pub(super) fn repository(spec: &Spec) -> Result<BackupRepository<'_>, BackupError> {
     BackupRepository::open(&spec.backup, spec.backup.dir.as_path(), quiet().bar("status"))
 }
 
@@ -207,41 +233,6 @@ fn list_bucket(spec: &Spec) -> Result<Bucket, BackupError> {
         url: remote.display_url(),
         has_backup,
     })
-}
-
-fn restorable_span(spec: &Spec) -> Observed<String> {
-    let member = MemberClient::connect_for_probe(&MemberAddress::local(spec), TIMEOUT);
-    let position = member.and_then(|mut member| member.position()).ok();
-    let host = HostIdentity::new(
-        spec,
-        position.as_ref(),
-        spec.data_dir.as_path(),
-        Path::new(paths::MAINTENANCE_DIR),
-    );
-    let lineage = repository(spec).and_then(|repository| repository.lineage(&host));
-    let lineage = lineage.map_err(|error| error.with_advice())?;
-
-    let current = lineage.incarnations.last().filter(|last| last.replaced_at.is_none());
-    let Some(span) = current.and_then(|current| current.spans().pop()) else {
-        // The archiver of a new or recovered cluster first makes a backup.
-        let age = host
-            .incarnation
-            .map(|id| clock::unix_seconds().saturating_sub(backup::catalog::start_of(id).0));
-        let is_new = age.is_some_and(|age| age < ARCHIVE_AGE_MAX.as_secs());
-        if is_new && unit_state(ARCHIVE_UNIT).as_deref() == Some("active") {
-            return Ok("the cluster is new, and its archive is just beginning".to_owned());
-        }
-        return Err("no point in time of this member's incarnation of the cluster can be restored".to_owned());
-    };
-
-    let (from, until) = (span.start().to_string(), span.end().to_string());
-    let now = position.map_or_else(clock::unix_seconds, |position| position.now);
-    let age_max = ARCHIVE_AGE_MAX + spec.backup.archive.interval.as_duration();
-    if now.saturating_sub(span.end().0) > age_max.as_secs() {
-        Err(format!("nothing after {until} can be restored"))
-    } else {
-        Ok(format!("any second from {from} to {until} can be restored"))
-    }
 }
 
 pub(super) fn has_backup_of_lost_host(spec: &Spec) -> bool {

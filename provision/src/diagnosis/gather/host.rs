@@ -21,8 +21,8 @@ use crate::diagnosis::{BackupAge, Observation};
 use crate::host::addresses::missing_address;
 use crate::host::maintenance::RunHistory;
 use crate::host::os_update::kernel_fallback;
-use crate::host::render::PKI_UNIT;
 use crate::host::render::desired::{PENDING_PATH, desired_units};
+use crate::host::render::{ARCHIVE_UNIT, PKI_UNIT};
 use crate::host::space::{DiskUsage, FileSystem, existing_ancestor};
 use crate::host::systemd::UnitReport;
 use crate::host::{can_format_data_disk, data_origin, is_data_disk_unmounted, maintenance, systemd};
@@ -170,7 +170,13 @@ fn units(spec: &Spec) -> Observed<Vec<Unit>> {
     // The signer exits when it is not needed.
     let is_idle_signer =
         |Unit { state, .. }: &Unit| state.name == PKI_UNIT && !state.is_active && state.failure.is_none();
-    Ok(units.filter(|unit| !is_idle_signer(unit)).collect())
+
+    // After an upgrade, the archiver of a default archive is only one of the pending changes.
+    let is_pending_archiver =
+        |Unit { state, .. }: &Unit| state.name == ARCHIVE_UNIT && state.is_missing && spec.backup.archive.is_default;
+    Ok(units
+        .filter(|unit| !is_idle_signer(unit) && !is_pending_archiver(unit))
+        .collect())
 }
 
 fn disk(spec: &Spec, dir: &Path, errors: &mut ReadErrors) -> Option<Disk> {

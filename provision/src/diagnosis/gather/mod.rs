@@ -7,6 +7,7 @@ mod extended;
 mod file_access;
 mod host;
 mod members;
+mod stored;
 
 use std::fmt::Display;
 use std::path::Path;

@@ -51,6 +51,9 @@ pub(crate) struct ArchiveState {
     /// Why the archiver is failing, if it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) problem: Option<String>,
+    /// What a default archive waits for, such as space. That is no failure. Absent before 0.6.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) pause: Option<String>,
 }
 
 /// The recorded state of the log archive; `None` if the archive has not been checked yet.

@@ -135,7 +135,7 @@ impl Failure for RenderError {
 pub(crate) const DEFRAG_TIMER: &str = "holdfast-defrag.timer";
 /// The backup timer.
 pub(crate) const BACKUP_TIMER: &str = "holdfast-backup.timer";
-/// The log archiver's service. It runs permanently if `backup.archive` is enabled.
+/// The log archiver's service. It runs permanently, unless the settings turn the archive off.
 pub(crate) const ARCHIVE_UNIT: &str = "holdfast-archive.service";
 /// The certificate renewal timer. Used only with the cluster's own CA or kubeadm's CA.
 pub(crate) const CERT_RENEW_TIMER: &str = "holdfast-cert-renew.timer";

@@ -8,6 +8,7 @@ use nix::sys::statvfs::statvfs;
 
 use super::DiskUsage;
 use crate::config::{ByteSize, Spec};
+use crate::host::backup_place::is_archived;
 use crate::host::mount::mount_of;
 use crate::host::{HostError, file_error, is_set_aside};
 
@@ -92,6 +93,7 @@ impl DiskUsage {
                 name.starts_with("holdfast-") || name.ends_with(".scratch")
             }),
             archive: size_if_here(backups, |name| name == "log"),
+            is_archive_default: spec.backup.archive.is_default && is_archived(spec, backups),
             set_aside: set_aside.iter().map(with_size).collect(),
             file_system: FileSystem::of(dir)?,
         })
@@ -108,21 +110,54 @@ fn is_kept_copy(name: &str) -> bool {
     is_set_aside(name) || name.starts_with("removed-")
 }
 
-/// Subvolumes of btrfs and datasets of ZFS have their own device numbers, but share the free space of their disk or pool.
-/// Directories with project quotas share a device, but report their own sizes.
+/// Whether the two directories are on one file system, or will be created there.
+pub(crate) fn is_same_file_system(left: &Path, right: &Path) -> Result<bool, HostError> {
+    Ok(Pool::of(left)?.id == Pool::of(right)?.id)
+}
+
 fn have_same_space(left: &Path, right: &Path) -> bool {
-    let pool = |path: &Path| {
-        let path = existing_ancestor(path);
-        let found = statfs(&path).ok()?;
-        let pool = match found.filesystem_type() {
-            BTRFS_SUPER_MAGIC => mount_of(&path)?.source,
-            ZFS_SUPER_MAGIC => mount_of(&path)?.source.split('/').next()?.to_owned(),
-            XFS_SUPER_MAGIC | EXT4_SUPER_MAGIC => format!("{} {}", path.metadata().ok()?.dev(), found.blocks()),
-            _ => path.metadata().ok()?.dev().to_string(),
+    Pool::of(left).ok() == Pool::of(right).ok()
+}
+
+/// Subvolumes of btrfs and datasets of ZFS have their own device numbers, but share the free space of their disk or pool.
+#[derive(PartialEq, Eq)]
+struct Pool {
+    id: (FsType, String),
+    /// Directories with project quotas share a device, but report their own sizes.
+    blocks: Option<u64>,
+}
+
+impl Pool {
+    fn of(dir: &Path) -> Result<Pool, HostError> {
+        // The parent of a directory that cannot be examined may be on another file system.
+        let mut ancestors = dir.ancestors();
+        let path = ancestors.find(|path| !matches!(path.try_exists(), Ok(false)));
+        let path = path.unwrap_or(Path::new("/"));
+        let found = statfs(path).map_err(|errno| file_error("examine", path.display())(errno.into()))?;
+        let source = || {
+            mount_of(path)
+                .map(|mount| mount.source)
+                .ok_or_else(|| HostError::NotShown {
+                    origin: "/proc/self/mountinfo".to_owned(),
+                    what: format!("the mount of {}", path.display()),
+                })
         };
-        Some((found.filesystem_type(), pool))
-    };
-    pool(left) == pool(right)
+
+        let kind = found.filesystem_type();
+        let name = match kind {
+            BTRFS_SUPER_MAGIC => source()?,
+            ZFS_SUPER_MAGIC => source()?.split('/').next().unwrap_or_default().to_owned(),
+            _ => path
+                .metadata()
+                .map_err(file_error("examine", path.display()))?
+                .dev()
+                .to_string(),
+        };
+        Ok(Pool {
+            id: (kind, name),
+            blocks: matches!(kind, XFS_SUPER_MAGIC | EXT4_SUPER_MAGIC).then(|| found.blocks()),
+        })
+    }
 }
 
 fn entries(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {

@@ -7,7 +7,7 @@ mod measure;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use measure::{FileSystem, allocated_bytes, existing_ancestor};
+pub(crate) use measure::{FileSystem, allocated_bytes, existing_ancestor, is_same_file_system};
 
 use crate::config::{ByteSize, Cluster, Spec};
 
@@ -36,6 +36,8 @@ pub(crate) struct DiskUsage {
     /// With the files of running or interrupted jobs.
     pub(crate) backups: Option<ByteSize>,
     pub(crate) archive: Option<ByteSize>,
+    /// Whether that is a default archive, which gives its space to the jobs.
+    pub(crate) is_archive_default: bool,
     /// The path and the size of each copy that a restore, a repair or a removal has kept.
     pub(crate) set_aside: Vec<(String, ByteSize)>,
 }
@@ -55,6 +57,8 @@ pub(crate) struct Shares {
     stored: u64,
     /// The part of that which is the log archive.
     archive: u64,
+    /// The size of a default archive. It is not part of `stored`.
+    default_archive: u64,
     available: u64,
     /// The bytes of the reserve that root has used. Freed space goes there first.
     deficit: u64,
@@ -81,8 +85,9 @@ impl DiskUsage {
             server_growth: need - used,
             rest: capacity.saturating_sub(need),
             floor: floor.min(unused.saturating_sub(SERVER_HEADROOM.min(need - used))),
-            stored: sum([self.backups, self.archive]),
-            archive: sum([self.archive]),
+            stored: sum([self.backups, self.required_archive()]),
+            archive: sum([self.required_archive()]),
+            default_archive: sum([self.archive]) - sum([self.required_archive()]),
             available: file_system.available.bytes(),
             deficit: file_system.reserved.unwrap_or(0).saturating_sub(file_system.free()),
         }
@@ -106,7 +111,7 @@ impl DiskUsage {
 
     /// The number of backups that stay once the database has reached its quota. 0 if none can be replaced by a new one.
     pub(crate) fn backups_at_quota(&self, spec: &Spec) -> u64 {
-        let taken = self.server_need(spec, spec.quota) + sum([self.archive]);
+        let taken = self.server_need(spec, spec.quota) + sum([self.required_archive()]);
         let (rest, size) = (self.capacity().bytes().saturating_sub(taken), spec.quota.bytes());
         if rest / 2 < size {
             return 0;
@@ -121,7 +126,7 @@ impl DiskUsage {
             then.database = self.database.and(Some(*size));
             then.log = self.log.map(|log| log.plus(*size).min(ByteSize::from_bytes(LOG_USUAL)));
             then.backups = Some(*size);
-            let used = sum([then.database, then.log, then.backups, then.archive]);
+            let used = sum([then.database, then.log, then.backups, then.required_archive()]);
             then.file_system.available = ByteSize::from_bytes(self.capacity().bytes().saturating_sub(used));
             then.divide(spec).missing_to_run(size.bytes()) == 0
         };
@@ -130,6 +135,10 @@ impl DiskUsage {
             .take_while(can_be_replaced)
             .last()
             .unwrap_or(ByteSize::from_bytes(0))
+    }
+
+    fn required_archive(&self) -> Option<ByteSize> {
+        if self.is_archive_default { None } else { self.archive }
     }
 
     /// The quota with its reserve, and the log. A member of a cluster also keeps its `database` while it receives a
@@ -148,6 +157,11 @@ impl DiskUsage {
 impl Shares {
     pub(crate) fn server_growth(&self) -> ByteSize {
         ByteSize::from_bytes(self.server_growth)
+    }
+
+    /// The bytes that a job can get by removing a default archive.
+    pub(crate) fn default_archive(&self) -> u64 {
+        self.default_archive
     }
 
     /// For the server's next writes, after a job has written `bytes`.
@@ -173,7 +187,7 @@ impl Shares {
         self.missing_to_leave(quarter.min(self.server_growth).max(self.headroom()), bytes, freed)
     }
 
-    /// For `bytes` more of the archive, which must leave space for the `next_backup`. On a small disk, backups may have
+    /// For `bytes` more of a required archive, which must leave space for the `next_backup`. On a small disk, backups may have
     /// the whole share, and the next one displaces them.
     pub(crate) fn missing_for_archive(&self, bytes: u64, next_backup: u64) -> u64 {
         let staying = if self.rest > self.floor {
@@ -199,7 +213,7 @@ impl Shares {
 /// The most that a drill needs for a backup of this size.
 pub(crate) fn drill_space(spec: &Spec, backup: ByteSize) -> ByteSize {
     // Besides the restored data: the result of a replay, and a download before and after its decryption.
-    let copies = 1 + u64::from(spec.backup.archive.enabled) + 2 * u64::from(spec.backup.remote.is_some());
+    let copies = 1 + u64::from(spec.backup.archive.is_required()) + 2 * u64::from(spec.backup.remote.is_some());
     with_drill_log(backup.times(copies))
 }
 

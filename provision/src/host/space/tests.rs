@@ -21,6 +21,7 @@ impl DiskUsage {
             log: empty,
             backups: empty,
             archive: empty,
+            is_archive_default: false,
             set_aside: Vec::new(),
         }
     }
@@ -116,6 +117,31 @@ fn more_space_or_a_lower_quota_never_costs_a_backup() {
                 "{before:?} {after:?}: {database} {log} {stored} {free} {more} {quota} {lower}"
             );
         }
+    }
+}
+
+#[test]
+fn default_archive_of_any_size_costs_no_backup() {
+    let mut random = fastrand::Rng::with_seed(1);
+    for _ in 0..10_000 {
+        let (stored, free) = (random.u64(0..5000), random.u64(0..5000));
+        let mut without = with_backups(disk(stored + free, 0), stored);
+        (without.database, without.log, without.is_archive_default) = (None, None, true);
+        let (mut with, archive) = (without.clone(), random.u64(0..=free));
+        with.archive = Some(ByteSize::from_mib(archive));
+        with.file_system.available = ByteSize::from_mib(free - archive);
+
+        let wanted = random.u64(0..5000) * MIB;
+        let verdicts = |usage: &DiskUsage| {
+            let shares = usage.divide(&DEFAULTS);
+            [
+                shares.missing_to_keep(wanted),
+                shares.missing_after_freeing(shares.default_archive(), wanted),
+                usage.backups_at_quota(&DEFAULTS),
+                usage.recommended_capacity(&DEFAULTS).bytes(),
+            ]
+        };
+        assert_eq!(verdicts(&with), verdicts(&without), "{stored} {free} {archive}");
     }
 }
 

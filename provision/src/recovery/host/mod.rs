@@ -26,6 +26,7 @@ use super::plan::{Action, Plan, Step};
 use super::request::{Goal, Request};
 use super::results::{NoRebuild, PlanDetails, RebuiltMember};
 use crate::backup::ahead::Ahead;
+use crate::backup::first_backup;
 use crate::backup::newest::{Comparison, Reading, Source};
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{ByteSize, StoragePrefix, exposure};
@@ -331,7 +332,7 @@ impl Target for ThisHost<'_> {
             Action::DiscardAhead => rebuild.discard_ahead()?,
             Action::BackUp => {
                 self.unlock();
-                units::back_up(rebuild);
+                first_backup::make(rebuild.spec, rebuild.output);
             }
         }
         Ok(())

@@ -2,8 +2,6 @@
 
 use std::path::Path;
 
-use serde_json::json;
-
 use super::rebuild::Rebuild;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{Cluster, ClusterId, TimeSpan};
@@ -13,7 +11,6 @@ use crate::host::arguments::{ConfigVersion, GlobalArguments};
 use crate::host::lock::FileLock;
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
 use crate::host::prepare::{WhenMissing, prepare};
-use crate::host::systemd;
 use crate::host::{DiskStep, disk_steps, is_data_disk_unmounted};
 use crate::membership::JoinMode;
 use crate::membership::host::{self, MembershipArguments};
@@ -183,16 +180,4 @@ pub(super) fn start_timers(rebuild: &Rebuild<'_>, goal: Goal) -> Result<(), Comm
     // The exit code would invite a script to replace the data once more.
     rebuild.warn(&error.to_string());
     Ok(())
-}
-
-pub(super) fn back_up(rebuild: &Rebuild<'_>) {
-    let unit = systemd::control().args(["start", "holdfast-backup.service"]);
-    let (status, text) = match unit.timeout(rebuild.spec.backup.timeout.as_duration()).run() {
-        Ok(_) => (StepStatus::Changed, "made a backup"),
-        Err(_) => (
-            StepStatus::Warning,
-            "the backup failed; see: journalctl -u holdfast-backup",
-        ),
-    };
-    rebuild.output.log(status, "backup", text, json!({}));
 }

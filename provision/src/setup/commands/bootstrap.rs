@@ -53,6 +53,12 @@ pub(crate) fn run(
     let is_brief = output.is_interactive() && !arguments.verbose && !arguments.plan;
     let output = &if is_brief { output.brief() } else { output.clone() };
     let outcome = converge(global, &request, output);
+    // `deploy` makes one backup when the whole cluster is set up.
+    if let Ok(outcome) = &outcome
+        && !arguments.checked
+    {
+        outcome.back_up_new_store(output);
+    }
     output.print_deferred_warnings();
 
     let outcome = outcome?;

@@ -4,6 +4,7 @@ use serde_json::json;
 
 use crate::backup::commands::expired_backups;
 use crate::config::{ByteSize, Retention};
+use crate::host::backup_place::is_archived;
 use crate::host::prepare::PreparedTarget;
 use crate::host::space::DiskUsage;
 use crate::output::Output;
@@ -53,8 +54,12 @@ pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
         );
     }
 
-    let has_shorter_archive = old.archive.enabled && (!new.archive.enabled || new.archive.keep < old.archive.keep);
-    if has_shorter_archive && new.archive.enabled {
+    let (had_archive, has_archive) = (
+        is_archived(&applied.spec, old.dir.as_path()),
+        is_archived(wanted, new.dir.as_path()),
+    );
+    let has_shorter_archive = had_archive && (!has_archive || new.archive.keep < old.archive.keep);
+    if has_shorter_archive && has_archive {
         let (from, to) = (old.archive.keep, new.archive.keep);
         warn(
             format!("the log archive will reach back {to} instead of {from}; older changes will be deleted"),

@@ -9,7 +9,7 @@ use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::Spec;
 use crate::config::{Cluster, HttpUrl};
 use crate::host::Entry;
-use crate::host::maintenance::lock::lock_maintenance_or_fail;
+use crate::host::maintenance::lock::wait_for_maintenance_lock;
 use crate::host::prepare::PreparedTarget;
 use crate::maintenance::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
 use crate::output::Output;
@@ -44,8 +44,11 @@ impl Turn {
         output: &Output,
     ) -> Result<(), CommandError> {
         let Turn { endpoint, lock } = self;
-        let _maintenance = lock_maintenance_or_fail(paths::MAINTENANCE_DIR.as_ref())?;
         let spec = prepared.configuration.spec.clone();
+
+        // The archiver makes a backup whenever it needs one.
+        let timeout = spec.backup.timeout.as_duration();
+        let _maintenance = wait_for_maintenance_lock(paths::MAINTENANCE_DIR.as_ref(), timeout, output)?;
         if let Some(applied) = &prepared.applied {
             turn::announce_peer_tls(&applied.spec, &spec, endpoint)?;
         }

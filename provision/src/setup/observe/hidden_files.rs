@@ -107,7 +107,7 @@ fn configured_files<'a>(spec: &'a Spec) -> Vec<ConfiguredFile<'a>> {
         let drill = (DRILL_UNIT, spec.drill.enabled);
         let all = [
             (BACKUP_UNIT, spec.backup.enabled),
-            (ARCHIVE_UNIT, spec.backup.archive.enabled),
+            (ARCHIVE_UNIT, spec.backup.archive.is_required()),
             drill,
         ];
         if let KeySource::Secret(source) = &remote.credentials {

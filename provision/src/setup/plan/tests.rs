@@ -68,7 +68,7 @@ fn edit(host: &mut FakeHost, path: &str, text: &str) {
 }
 
 /// The active units of a host with the default configuration.
-const UNITS: [&str; 9] = [
+const UNITS: [&str; 10] = [
     SERVER_UNIT,
     PKI_UNIT,
     CERT_RENEW_TIMER,
@@ -77,6 +77,7 @@ const UNITS: [&str; 9] = [
     DRILL_TIMER,
     CHECK_TIMER,
     REPAIR_TIMER,
+    ARCHIVE_UNIT,
     PENDING_PATH,
 ];
 
@@ -292,7 +293,10 @@ fn changing_data_dir_without_moving_data_conflicts() {
 fn disabled_timer_is_stopped() {
     let mut host = serving(DEFAULT_CONFIG);
     apply(&mut host, "[backup]\nenabled = false\n", Goal::Configured).expect("apply");
-    assert_eq!(host.enabled, &set(&UNITS) - &set(&[BACKUP_TIMER, DRILL_TIMER]));
+    assert_eq!(
+        host.enabled,
+        &set(&UNITS) - &set(&[BACKUP_TIMER, DRILL_TIMER, ARCHIVE_UNIT])
+    );
     assert_eq!(host.active, long_running(&host.enabled));
 }
 

@@ -12,7 +12,7 @@ use crate::config::{Spec, TimeSpan};
 use crate::deploy::commands::all_hosts::{relay_events, show_heading};
 use crate::deploy::commands::status::{ClusterStatus, collect};
 use crate::deploy::history::{self, History};
-use crate::diagnosis::{Condition, Member, Observation, Observer, Scope, Situation};
+use crate::diagnosis::{Condition, DiskLoss, Member, Observation, Observer, Scope, Situation};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterArgument, ConfigVersion, GlobalArguments};
 use crate::host::facts::recorded_state;
@@ -159,6 +159,7 @@ fn show_cluster(file: &Path, arguments: &StatusArguments, output: &Output) -> Re
         let hosts = relay_events(replies, output);
         output.result(ClusterStatusResult {
             hosts,
+            disk_loss: DiskLoss::of_cluster(&situation),
             diagnosis: diagnosis.json(),
         });
         return Ok(diagnosis.exit());

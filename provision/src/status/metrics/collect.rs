@@ -11,6 +11,7 @@ use crate::config::Spec;
 use crate::diagnosis::observation::{Conditions, MonitoredFile, Observed};
 use crate::diagnosis::{Finding, Observation};
 use crate::exit_code::Exit;
+use crate::host::backup_place::is_archived;
 use crate::host::maintenance;
 use crate::host::maintenance::{RunHistory, relocate};
 use crate::paths;
@@ -233,10 +234,15 @@ fn record<T>(observed: Option<&Observed<T>>) -> Result<Option<&T>, CommandError>
 }
 
 fn archive(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), CommandError> {
-    if !sources.spec.backup.archive.enabled {
+    let backup = &sources.spec.backup;
+    if !is_archived(sources.spec, backup.dir.as_path()) {
         return Ok(());
     }
     let state = maintenance::archive_state(&relocate(sources.maintenance, paths::ARCHIVE_STATE));
+    // After an upgrade, a default archive begins with the next `apply`.
+    if backup.archive.is_default && matches!(state, Ok(None)) {
+        return Ok(());
+    }
     // An archiver that has never run is exported with timestamp 0, which fires the alert.
     let found = state.as_ref().ok().cloned().flatten().unwrap_or_default();
     page.set_integer("holdfast_archive_behind_seconds", found.behind_seconds);
@@ -531,7 +537,7 @@ mod tests {
         fixture.observed.findings = Situation::of_host(&fixture.spec, observation.clone())
             .diagnose()
             .findings;
-        fixture.spec.backup.archive.enabled = true;
+        fixture.spec.backup.archive.is_default = false;
         let collected = fixture.collect();
         assert_eq!(collected.errors, []);
         for line in [

@@ -4,11 +4,12 @@ use provision_base::text::align_columns;
 
 use crate::client::WriteRefusal;
 use crate::config::ByteSize;
-use crate::diagnosis::{Condition, Diagnosis, Member, Situation, State};
+use crate::diagnosis::{Condition, Diagnosis, DiskLoss, Member, Situation, State};
 use crate::exit_code::Exit;
 
 pub(in crate::status) fn render(situation: &Situation, diagnosis: &Diagnosis) -> String {
-    let mut sections = vec![diagnosis.headline(), table(situation, diagnosis)];
+    let loss = format!("Loss: {}.", DiskLoss::of_cluster(situation));
+    let mut sections = vec![diagnosis.headline(), table(situation, diagnosis), loss];
     sections.extend(diagnosis.further());
     sections.join("\n\n")
 }

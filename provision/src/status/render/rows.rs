@@ -7,7 +7,7 @@ use super::HostStatus;
 use crate::client::MemberHealth;
 use crate::config::ByteSize;
 use crate::diagnosis::observation::{Conditions, Observed, Response, Unit};
-use crate::diagnosis::{Observation, State};
+use crate::diagnosis::{DiskLoss, Observation, State};
 use crate::host::maintenance::describe_last_reclaim;
 use crate::host::render::REPAIR_TIMER;
 use crate::maintenance::fragmentation;
@@ -79,6 +79,7 @@ impl HostStatus {
                 .find(State::SlowDisk)
                 .map(|finding| finding.hosts.clone())
                 .unwrap_or_default(),
+            disk_loss: DiskLoss::of_host(observation),
             diagnosis: self.diagnosis.json(),
             observation: observation.clone(),
         }
@@ -421,6 +422,10 @@ impl Rows<'_> {
         }
         if let Some(archive) = &extended.archive {
             self.add_result("archive", archive, json!({}));
+        }
+        if extended.loss_without_members.is_some() {
+            let loss = DiskLoss::of_host(self.observation);
+            self.add(loss.has_copy(), "loss", &loss.to_string(), json!({}));
         }
 
         let response = self.observation.response();

@@ -6,11 +6,13 @@ use prost::Message;
 use proto::holdfastpb::PastMoment;
 use serde_json::json;
 
+use super::shortening::{Maintenance, ROOM_MIN, no_room};
 use super::{ArchivedLog, Archiver, ArchiverRole, CHECK_INTERVAL, PHASE};
 use crate::backup::ahead::{self, Ahead, Records};
-use crate::backup::archive::{self, ArchiveStore, EntryChecksum, IDLE_INTERVAL, Segment, SegmentChain, SegmentWriter};
+use crate::backup::archive::{
+    self, ArchiveStore, EntryChecksum, IDLE_INTERVAL, Segment, SegmentChain, SegmentWriter, Shortenable, make_room,
+};
 use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Incarnation, Lineage};
-use crate::backup::commands::create::base_for_archive;
 use crate::backup::store::StoreError;
 use crate::backup::{self, BackupError, BackupMeta, BackupName, LogIndex, UnixTime};
 use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError, client_urls};
@@ -34,6 +36,8 @@ const UPKEEP_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 const REMOVALS_MAX: usize = 5;
 /// The delay before a failed backup is retried. It is long, because each attempt reads the whole database.
 const BACKUP_RETRY: Duration = Duration::from_secs(1800);
+/// How soon a default archive tries again to get the lock for its base backup.
+const LOCK_RETRY: Duration = Duration::from_secs(3);
 /// A margin for the delay between timestamping an entry and committing it.
 const COMMIT_MARGIN: Duration = Duration::from_secs(2);
 /// The number of consecutive checks that must find another host's segments before a conflict is reported. After a
@@ -58,6 +62,10 @@ struct ArchiveSession<'a, 'c> {
     space_check_due: Instant,
     /// The bytes that the last check of the disk has allowed, and that are not used yet.
     allowed_bytes: usize,
+    /// The number of segments at the last check of a default archive's disk.
+    segment_count: u64,
+    /// Whether the bucket has refused a segment for lack of space.
+    is_bucket_full: bool,
 }
 
 pub(super) fn run(
@@ -80,8 +88,14 @@ pub(super) fn run(
         contested: 0,
         space_check_due: clock::now(),
         allowed_bytes: 0,
+        segment_count: 0,
+        is_bucket_full: false,
     };
     let result = session.archive();
+    session.is_bucket_full = result
+        .as_ref()
+        .is_err_and(|error| matches!(error.downcast_ref(), Some(BackupError::Remote(error)) if error.is_full()));
+
     // A full bucket or disk refuses every segment until something is removed.
     if let Err(error) = &result
         && matches!(
@@ -94,11 +108,17 @@ pub(super) fn run(
             session.remove_obsolete();
         }
     }
+    if session.is_bucket_full && session.archiver.may_pause() {
+        return Err(BackupError::ArchivePaused("the bucket is full".to_owned()).into());
+    }
     result
 }
 
 impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
     fn archive(&mut self) -> Result<(), CommandError> {
+        if self.archiver.local_backups().has_default_archive() {
+            self.claim_space(0)?;
+        }
         if let Err(error) = self.check_other_stores() {
             self.archiver
                 .warn(&format!("the check for another store is incomplete: {error}"));
@@ -181,11 +201,12 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
     /// member's log continues. Without such a backup, it starts at the member's applied index and needs a new backup.
     /// The first segment is then written before that backup is taken, so that no snapshot is wasted on a storage that
     /// rejects writes.
-    fn start_chain(&mut self, end: UnixTime) -> Result<SegmentWriter<'a>, BackupError> {
-        let position = self.member.position()?;
+    fn start_chain(&mut self, end: UnixTime) -> Result<SegmentWriter<'a>, CommandError> {
+        let position = self.member.position().map_err(BackupError::from)?;
         self.check_incarnation(position.incarnation.unwrap_or(NO_INCARNATION))?;
         let (index, time, base) = match self.continued_backup(end)? {
             Some((index, meta)) => (index, meta.finished(), meta.name),
+            None if !self.has_room_for_base()? => return Err(no_room(self.archiver.local_backups()).into()),
             None => (
                 LogIndex(position.applied_index),
                 UnixTime(position.now),
@@ -197,6 +218,15 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         self.archiver.output.log(StepStatus::Changed, PHASE, &text, json!({}));
         self.upkeep_due = clock::now();
         Ok(writer)
+    }
+
+    /// A required archive always tries, and reports the failure.
+    fn has_room_for_base(&mut self) -> Result<bool, CommandError> {
+        if !self.archiver.local_backups().has_default_archive() {
+            return Ok(true);
+        }
+        let usage = Maintenance::new(self.archiver, &mut self.member).usage()?;
+        Ok(usage.allows_new_base(ROOM_MIN))
     }
 
     fn continued_backup(&mut self, end: UnixTime) -> Result<Option<(LogIndex, BackupMeta)>, BackupError> {
@@ -303,8 +333,12 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
                 changed = now;
             }
             if let Err(error) = self.claim_space(message.encoded_len()) {
-                writer.flush()?;
-                return Err(error.into());
+                // On a full disk, the member still has the entries when there is space again.
+                let flushed = writer.flush();
+                if !self.archiver.may_pause() {
+                    flushed?;
+                }
+                return Err(error);
             }
             writer.push(message)?;
             let is_idle = now - changed > IDLE_INTERVAL;
@@ -326,6 +360,9 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             if now >= self.upkeep_due {
                 writer.flush()?;
                 self.upkeep()?;
+                if self.archiver.state.pause.is_some() {
+                    self.record(writer);
+                }
             }
             self.remove_obsolete();
 
@@ -342,27 +379,52 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
                 let has_other_archiver = self.has_other_archiver(checked_head, writer)?;
                 checked_head = writer.head();
                 self.record(writer);
-                if has_other_archiver {
+                if has_other_archiver || self.archiver.is_idle() {
                     return Ok(writer.flush()?);
                 }
             }
         }
     }
 
-    /// Refuses to let a local archive take the server's share of the disk, or the space of the next backup.
-    fn claim_space(&mut self, bytes: usize) -> Result<(), BackupError> {
-        let spec = &self.archiver.configuration.spec;
+    /// Checks that a local archive has space for `bytes` more.
+    fn claim_space(&mut self, bytes: usize) -> Result<(), CommandError> {
         let is_due = bytes > self.allowed_bytes || clock::now() >= self.space_check_due;
-        if is_due && spec.backup.remote.is_none() {
-            let arguments = self.archiver.arguments;
-            let space = arguments.backup_dir.backups(spec, &arguments.test_paths);
-            let (shares, wanted) = (space.shares()?, bytes.max(SPACE_CHECK_BYTES));
-            let next_backup = self.member.status()?.size.bytes();
-            space.require(&shares, shares.missing_for_archive(wanted as u64, next_backup))?;
-            (self.allowed_bytes, self.space_check_due) = (wanted, clock::now() + SPACE_CHECK_INTERVAL);
+        if is_due && self.archiver.configuration.spec.backup.remote.is_none() {
+            self.allowed_bytes = if self.archiver.local_backups().has_default_archive() {
+                self.shorten_for(bytes)?
+            } else {
+                self.check_share(bytes)?
+            };
+            self.space_check_due = clock::now() + SPACE_CHECK_INTERVAL;
         }
         self.allowed_bytes = self.allowed_bytes.saturating_sub(bytes);
         Ok(())
+    }
+
+    /// Refuses to let a required archive take the server's share of the disk, or the space of the next backup. Returns the
+    /// bytes that it may write before the next check.
+    fn check_share(&mut self, bytes: usize) -> Result<usize, BackupError> {
+        let space = self.archiver.local_backups();
+        let (shares, wanted) = (space.shares()?, bytes.max(SPACE_CHECK_BYTES));
+        let next_backup = self.member.status()?.size.bytes();
+        space.require(&shares, shares.missing_for_archive(wanted as u64, next_backup))?;
+        Ok(wanted)
+    }
+
+    /// Like [`ArchiveSession::check_share`], for a default archive.
+    fn shorten_for(&mut self, bytes: usize) -> Result<usize, CommandError> {
+        let wanted = ROOM_MIN.max(bytes as u64);
+        let usage = make_room(&mut Maintenance::new(self.archiver, &mut self.member), wanted)?;
+        if usage.room() < wanted {
+            return Err(no_room(self.archiver.local_backups()).into());
+        }
+
+        // A job may have removed the segments that continue the newest backup.
+        if usage.segment_count < std::mem::replace(&mut self.segment_count, usage.segment_count) {
+            self.upkeep_due = clock::now();
+        }
+        let room = usize::try_from(usage.room()).unwrap_or(usize::MAX);
+        Ok(room.min(bytes.max(SPACE_CHECK_BYTES)))
     }
 
     fn finish(&mut self, writer: &mut SegmentWriter<'_>) -> Result<(), CommandError> {
@@ -386,7 +448,11 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             .filter(|position| position.applied_index > head.last.0)
             .map_or(0, |position| position.now.saturating_sub(head.end().0));
         let problem = if head.clock.is_none() {
-            Some("the newest entries have no timestamps, because the leader runs etcd or an earlier release".to_owned())
+            let text = "the newest entries have no timestamps, because the leader runs etcd or an earlier release";
+            if self.archiver.may_pause() {
+                return self.archiver.record_pause(text.to_owned());
+            }
+            Some(text.to_owned())
         } else if self.contested >= CONTESTED_CHECKS {
             Some("another host keeps writing to this archive; if it runs a copy of this cluster's data, start it once with --force-new-cluster, and restart this archiver".to_owned())
         } else {
@@ -420,27 +486,39 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
     /// Takes a backup if the chain has no base backup, or none newer than `keep`. Also finds the segments that are no
     /// longer needed.
     fn upkeep(&mut self) -> Result<(), CommandError> {
-        let Archiver {
-            configuration,
-            arguments,
-            output,
-            ..
-        } = *self.archiver;
-        let spec = &configuration.spec;
-        let keep = spec.backup.archive.keep.as_duration();
+        let (arguments, output) = (self.archiver.arguments, self.archiver.output);
+        let keep = self.archiver.configuration.spec.backup.archive.keep.as_duration();
         self.upkeep_due = clock::now() + (keep / 2).min(UPKEEP_INTERVAL_MAX);
         let position = self.member.position().map_err(BackupError::from)?;
         let since = UnixTime(position.now) - keep;
         let lineage = self.find_obsolete(&position)?;
         let own = lineage.get(position.storage_prefix());
         let newest = own.and_then(|own| own.starts_of(own.chains.last()?).pop());
-        if newest.is_some_and(|start| start.time() > since) {
+        let newest = newest.map(|start| start.time());
+        if newest > Some(since) {
             self.archiver.backup_failed = None;
             return Ok(());
         }
-        let failed = &mut self.archiver.backup_failed;
-        if failed.as_ref().is_none_or(|(at, _)| at.elapsed() >= BACKUP_RETRY) {
-            *failed = match base_for_archive(configuration, &arguments.backup_dir, &arguments.test_paths, output) {
+        let failed = self.archiver.backup_failed.as_ref();
+        if failed.is_none_or(|(at, _)| at.elapsed() >= BACKUP_RETRY) {
+            let (has_room, local) = (self.has_room_for_base()?, self.archiver.local_backups());
+            if !has_room && newest.is_some() {
+                return Ok(());
+            }
+            let mut maintenance = Maintenance::new(self.archiver, &mut self.member);
+            if !maintenance.try_lock()? {
+                // The other command may be making the backup.
+                self.upkeep_due = clock::now() + LOCK_RETRY;
+                return Ok(());
+            }
+            if !has_room {
+                // Segments that continue no backup would only make a recovery ask about them.
+                local.remove_archive(output)?;
+                return Err(no_room(local).into());
+            }
+            let made = maintenance.make_base();
+            drop(maintenance);
+            self.archiver.backup_failed = match made {
                 Ok(()) => None,
                 // A member error may be transient, so do not delay the next attempt.
                 Err(error)
@@ -450,13 +528,14 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
                     return Err(error);
                 }
                 Err(error) if arguments.once => return Err(error),
+                Err(error) if self.archiver.may_pause() && super::is_cause_for_pause(&error) => return Err(error),
                 Err(error) => Some((
                     clock::now(),
                     format!("the backup that the archive needs has failed: {error}"),
                 )),
             };
         }
-        if failed.is_some() {
+        if self.archiver.backup_failed.is_some() {
             self.upkeep_due = self.upkeep_due.min(clock::now() + IDLE_INTERVAL);
         }
         Ok(())
@@ -486,7 +565,15 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
 
         let own = position.storage_prefix();
         let since = match lineage.get(own) {
-            Some(own) => keep_segments_since(&repository, own, UnixTime(position.now))?,
+            Some(own) => {
+                let since = keep_segments_since(&repository, own, UnixTime(position.now))?;
+                match own.newest_backup() {
+                    Some(newest) if self.is_bucket_full && spec.backup.archive.is_default => {
+                        since.max(newest.meta.usable_from().min(UnixTime(position.now)))
+                    }
+                    _ => since,
+                }
+            }
             None => UnixTime::MIN,
         };
 

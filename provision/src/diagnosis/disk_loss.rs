@@ -1,0 +1,87 @@
+//! What the loss of the data's disk would cost now. It is information, and no finding.
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{Condition, Observation, Peer, Situation};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case", tag = "cost")]
+pub(crate) enum DiskLoss {
+    /// Other members have the data.
+    Nothing,
+    /// The log archive is current, and ends this long ago.
+    LastSeconds { seconds: u64 },
+    /// The log archive has stopped at this time.
+    SinceArchive { unix_seconds: u64 },
+    /// The newest backup that would survive is from this time.
+    SinceBackup { unix_seconds: u64 },
+    /// No backup would survive.
+    Everything { reason: String },
+    /// The backups or the disks cannot be examined.
+    Unknown { reason: String },
+}
+
+impl DiskLoss {
+    pub(crate) fn unknown(reason: impl Into<String>) -> DiskLoss {
+        DiskLoss::Unknown { reason: reason.into() }
+    }
+
+    /// For the disk of the host that has made this report.
+    pub(crate) fn of_host(observation: &Observation) -> DiskLoss {
+        // With two voters or more, a write is acknowledged only when another one has it too.
+        let has_copy = |peer: &Peer| {
+            peer.condition == Condition::Serving
+                && peer.cluster == observation.cluster
+                && observation.voters.contains(&peer.name)
+        };
+        if observation.peers.iter().any(has_copy) {
+            return DiskLoss::Nothing;
+        }
+        let without_members = observation.extended.loss_without_members.clone();
+        without_members.unwrap_or_else(|| DiskLoss::unknown("the host does not report its backups"))
+    }
+
+    /// For the disk of any one of the members that have data.
+    pub(crate) fn of_cluster(situation: &Situation) -> DiskLoss {
+        let with_data = situation.observations().filter(|own| own.condition.has_usable_data());
+        let worst = with_data.map(DiskLoss::of_host).max_by_key(DiskLoss::rank);
+        worst.unwrap_or_else(|| DiskLoss::unknown("no host reports data"))
+    }
+
+    fn rank(&self) -> u8 {
+        match self {
+            DiskLoss::Nothing => 0,
+            DiskLoss::LastSeconds { .. } => 1,
+            DiskLoss::SinceArchive { .. } | DiskLoss::SinceBackup { .. } => 2,
+            DiskLoss::Unknown { .. } => 3,
+            DiskLoss::Everything { .. } => 4,
+        }
+    }
+
+    /// Whether a copy of the data is known to survive.
+    pub(crate) fn has_copy(&self) -> bool {
+        !matches!(self, DiskLoss::Everything { .. } | DiskLoss::Unknown { .. })
+    }
+}
+
+impl fmt::Display for DiskLoss {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let time = |unix_seconds: &u64| timespec::format_utc(*unix_seconds);
+        let cost = match self {
+            DiskLoss::Nothing => "nothing, because other members have the data".to_owned(),
+            DiskLoss::LastSeconds { seconds } => format!("the writes of the last {seconds} s"),
+            DiskLoss::SinceArchive { unix_seconds } => {
+                format!("the writes since {}, where the log archive ends", time(unix_seconds))
+            }
+            DiskLoss::SinceBackup { unix_seconds } => format!("the writes since the backup of {}", time(unix_seconds)),
+            DiskLoss::Everything { reason } => format!("everything, because {reason}"),
+            DiskLoss::Unknown { reason } => {
+                return write!(formatter, "it is unknown what a lost data disk would cost: {reason}");
+            }
+        };
+        write!(formatter, "a lost data disk would cost {cost}")
+    }
+}

@@ -1,0 +1,162 @@
+//! What the backups and the log archive can restore.
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::TIMEOUT;
+use super::extended::repository;
+use crate::backup::catalog::{HostIdentity, Incarnation};
+use crate::backup::{self, UnixTime};
+use crate::client::{MemberAddress, MemberClient};
+use crate::command::Failure;
+use crate::config::Spec;
+use crate::diagnosis::DiskLoss;
+use crate::diagnosis::observation::Observed;
+use crate::host::backup_place::{is_archived, is_on_data_disk};
+use crate::host::render::ARCHIVE_UNIT;
+use crate::host::unit_state;
+use crate::{clock, paths};
+
+/// The maximum age of a current archive. The archive of an idle cluster is updated once a minute, and a takeover by
+/// another host takes two minutes.
+const ARCHIVE_AGE_MAX: Duration = Duration::from_secs(180);
+
+pub(super) struct Stored {
+    /// What the archive can restore, or why it is not current.
+    pub(super) archive: Observed<String>,
+    /// What the loss of the data's disk would cost, if no other member had the data.
+    pub(super) loss: DiskLoss,
+}
+
+/// In seconds.
+pub(super) fn archive_age_max(spec: &Spec) -> u64 {
+    (ARCHIVE_AGE_MAX + spec.backup.archive.interval.as_duration()).as_secs()
+}
+
+pub(super) fn list(spec: &Spec) -> Observed<Stored> {
+    let member = MemberClient::connect_for_probe(&MemberAddress::local(spec), TIMEOUT);
+    let position = member.and_then(|mut member| member.position()).ok();
+    let host = HostIdentity::new(
+        spec,
+        position.as_ref(),
+        spec.data_dir.as_path(),
+        Path::new(paths::MAINTENANCE_DIR),
+    );
+    let lineage = repository(spec).and_then(|repository| repository.lineage(&host));
+    let lineage = lineage.map_err(|error| error.with_advice())?;
+
+    let current = lineage.incarnations.last().filter(|last| last.replaced_at.is_none());
+    let now = position.map_or_else(clock::unix_seconds, |position| position.now);
+    let loss = match is_on_data_disk(spec, spec.backup.dir.as_path()) {
+        _ if host.running.is_none() && host.incarnation.is_none() => {
+            DiskLoss::unknown("neither the member nor its directory says which store it has")
+        }
+        Ok(is_on_data_disk) => loss(spec, current.cloned(), is_on_data_disk, now),
+        Err(error) => DiskLoss::unknown(error.to_string()),
+    };
+    Ok(Stored {
+        archive: restorable_span(spec, current, &host, now),
+        loss,
+    })
+}
+
+fn loss(spec: &Spec, store: Option<Incarnation>, is_on_data_disk: bool, now: u64) -> DiskLoss {
+    let surviving = store.map(|mut store| {
+        store.bases.retain(|base| base.remote.is_some() || !is_on_data_disk);
+        store
+    });
+    let Some((store, backup)) = surviving
+        .as_ref()
+        .and_then(|store| Some((store, store.newest_backup()?)))
+    else {
+        let reason = match (&spec.backup.remote, is_on_data_disk) {
+            _ if !spec.backup.enabled => "backups are disabled",
+            (None, true) => "the backups are on the same disk; set backup.dir or backup.remote",
+            (Some(_), true) => "the bucket has no backup of this store",
+            (_, false) => "this store has no backup",
+        };
+        return DiskLoss::Everything {
+            reason: reason.to_owned(),
+        };
+    };
+
+    let end = store.spans().pop().map(|span| *span.end());
+    match end.filter(|end| *end >= backup.meta.started()) {
+        None => DiskLoss::SinceBackup {
+            unix_seconds: backup.meta.unix_seconds(),
+        },
+        Some(UnixTime(end)) => {
+            let seconds = now.saturating_sub(end).max(1);
+            if seconds <= archive_age_max(spec) && is_archived(spec, spec.backup.dir.as_path()) {
+                DiskLoss::LastSeconds { seconds }
+            } else {
+                DiskLoss::SinceArchive { unix_seconds: end }
+            }
+        }
+    }
+}
+
+fn restorable_span(spec: &Spec, current: Option<&Incarnation>, host: &HostIdentity, now: u64) -> Observed<String> {
+    let Some(span) = current.and_then(|current| current.spans().pop()) else {
+        // The archiver of a new or recovered cluster first makes a backup.
+        let age = host
+            .incarnation
+            .map(|id| clock::unix_seconds().saturating_sub(backup::catalog::start_of(id).0));
+        let is_new = age.is_some_and(|age| age < ARCHIVE_AGE_MAX.as_secs());
+        if is_new && unit_state(ARCHIVE_UNIT).as_deref() == Some("active") {
+            return Ok("the cluster is new, and its archive is just beginning".to_owned());
+        }
+        return Err("no point in time of this member's incarnation of the cluster can be restored".to_owned());
+    };
+
+    let (from, until) = (span.start().to_string(), span.end().to_string());
+    if now.saturating_sub(span.end().0) > archive_age_max(spec) {
+        Err(format!("nothing after {until} can be restored"))
+    } else {
+        Ok(format!("any second from {from} to {until} can be restored"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::archive::{Segment, SegmentChain, segment_after};
+    use crate::backup::catalog::BaseBackup;
+    use crate::backup::{LogIndex, example_meta};
+
+    /// The store has a local backup at the time 1000, and an archive from then up to `archive_end`.
+    fn loss_at(now: u64, archive_end: Option<u64>, is_on_data_disk: bool) -> String {
+        let spec = crate::config::parse("backup.archive.enabled = true", None).expect("valid");
+        let mut meta = example_meta("c", "holdfast-19700101T001640Z-r10");
+        (meta.log_index, meta.completed) = (Some(LogIndex(10)), Some(1000));
+        let first = segment_after(Segment::default(), 10, 990, 999);
+        let segments = archive_end.map_or(Vec::new(), |end| vec![first, segment_after(first, 20, 1001, end)]);
+
+        let (id, bases) = (meta.storage_prefix(), vec![BaseBackup { meta, remote: None }]);
+        let store = Incarnation::new(id, bases, SegmentChain::all(&segments), UnixTime(now));
+        loss(&spec, Some(store), is_on_data_disk, now).to_string()
+    }
+
+    #[test]
+    fn loss_counts_only_what_survives_the_disk() {
+        for (now, archive_end, is_on_data_disk, expected) in [
+            (2007, Some(2000), false, "the writes of the last 7 s"),
+            (
+                9000,
+                Some(2000),
+                false,
+                "since 1970-01-01T00:33:20Z, where the log archive ends",
+            ),
+            (2007, None, false, "since the backup of 1970-01-01T00:16:40Z"),
+            (
+                2007,
+                Some(2000),
+                true,
+                "everything, because the backups are on the same disk",
+            ),
+        ] {
+            let found = loss_at(now, archive_end, is_on_data_disk);
+            assert!(found.contains(expected), "{found}");
+        }
+    }
+}
