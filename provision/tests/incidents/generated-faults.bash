@@ -63,6 +63,62 @@ cause_faults() {
     fi
 }
 
+# cause_loss SEED: a disk or a host is destroyed under a writer, and a blank one takes its place.
+cause_loss() {
+    local kinds=(data_disk backup_disk host) targets lost_at node
+    local kind=${kinds[$1 % 3]}
+    GENERATOR=$(cksum <<<"$1" | cut -d ' ' -f 1)
+
+    # Each host has its turn, and then all data disks go together.
+    targets=("${NODES[$1 / 3 % 4]:-}")
+    [ -n "${targets[0]}" ] || targets=(db-3)
+    [[ $kind != data_disk || $(($1 / 3 % 4)) != 3 ]] || targets=("${NODES[@]}")
+
+    # Some writes must be older than any that may be lost.
+    start_writer
+    draw "$INTERVAL_SECONDS"
+    sleep $((INTERVAL_SECONDS + MARGIN_SECONDS + 5 + DRAWN))
+    note_fault "lose the ${kind/_/ } of ${targets[*]}"
+    lost_at=$EPOCHSECONDS
+    power_cut "${targets[@]}"
+    stop_writer
+    for node in "${targets[@]}"; do
+        "replace_$kind" "$node"
+    done
+    [ "$kind" = host ] || power_on "${targets[@]}"
+
+    if [[ $kind != backup_disk && ${#targets[@]} == "${#NODES[@]}" ]]; then
+        # Each key begins with the time of its write.
+        awk -F '[/-]' -v limit=$((lost_at - INTERVAL_SECONDS - MARGIN_SECONDS)) '$3 < limit' "$WORK/acknowledged" >"$WORK/older"
+        mv "$WORK/older" "$WORK/acknowledged"
+    fi
+    has_acknowledged 1 || fail "the writer has no write that must survive"
+}
+
+replace_data_disk() {
+    umount "$WORK/$1$DATA"
+    mount_data_disk "$1"
+}
+
+replace_backup_disk() {
+    find "$WORK/$1/var/backups/holdfast" -mindepth 1 -delete
+}
+
+replace_host() {
+    if [ "$KIND" = cluster ]; then
+        lose "$1"
+        return
+    fi
+    if [ "${BUCKET:-yes}" = no ]; then
+        reinstall_beside_backups
+    else
+        destroy "$1"
+        install_single_host
+    fi
+    # The CA is gone too, so the application gets new files.
+    CLIENT_PKI=$WORK/$1/etc/holdfast/clients/web
+}
+
 note_fault() {
     echo "fault: $*"
     echo "$*" >>"$WORK/faults"
