@@ -128,6 +128,7 @@ pub(crate) fn converge_members(context: &Context<'_>, run: &mut Run) -> Result<V
             break;
         }
         execute_round(context, run, hosts, &plan)?;
+        warn_about_lost_keys(context, hosts, &plan);
         if run.is_new {
             keep_recreated_stores(run, &plan);
         }
@@ -196,6 +197,23 @@ fn execute_round(context: &Context<'_>, run: &Run, hosts: &[Host], plan: &Plan<'
         return execute::steps(context, changes);
     }
     execute::recorded(context, hosts, || execute::steps(context, changes))
+}
+
+/// A new host has taken the name of a lost one. [`execute::retire`] says the same of a host that has left the file.
+fn warn_about_lost_keys(context: &Context<'_>, hosts: &[Host], plan: &Plan<'_>) {
+    let is_lost = |host: &&Host| {
+        let removal = Action::RemoveLost(host.name().to_owned());
+        host.state.pki.trusted.is_empty() && plan.steps.iter().any(|step| step.action == removal)
+    };
+    let names = Vec::from_iter(hosts.iter().filter(is_lost).map(Host::name));
+    if plan.signer.is_some() && !names.is_empty() {
+        let text = format!(
+            "the former disk of {} has the CA's key. If it may be in other hands, run: {}",
+            names.join(" and "),
+            shell_command!["provision", "pki", "rotate-ca", "--cluster", context.file_argument()]
+        );
+        context.warn("pki", &text);
+    }
 }
 
 /// Otherwise the hosts would report the backups of the former cluster as ahead of the new one.

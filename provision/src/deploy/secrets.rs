@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! cluster.secrets/
-//!     ca.key        a copy of the CA, to replace the host that has it
+//!     ca.key        a copy of the CA, for the loss of all hosts
 //!     cluster-id    to notice that the hosts are empty although a cluster was deployed
 //!     client/       client.env, ca.crt, client.crt, client.key
 //!     clients/NAME/ the files of each application

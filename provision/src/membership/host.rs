@@ -25,6 +25,7 @@ use crate::membership::results::{CancelledJoin, JoinedMember};
 use crate::membership::{DataDirContent, JoinEnvironment, JoinMode, JoinState, JoinStep, join_cluster, plan_steps};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
+use crate::pki::commands::{sharing, token};
 use crate::setup::confirm::losses;
 use crate::setup::execute::record_cluster;
 use crate::setup::plan::Goal;
@@ -123,6 +124,9 @@ fn run_steps(environment: &mut HostJoinEnvironment<'_>, mode: JoinMode) -> Resul
         Path::new(paths::MAINTENANCE_DIR),
         output,
     );
+    let spec = &environment.prepared.configuration.spec;
+    token::start_signing(spec, output);
+    sharing::become_signer(spec, sharing::NEW_MEMBER_WAIT, output);
     let id = state.serving.unwrap_or_default();
     output.result(JoinedMember {
         changed: taken,

@@ -47,7 +47,7 @@ pub(crate) struct ApplicationSettings {
     pub(crate) name: String,
     /// Whether the files have kubeadm's names.
     pub(crate) kubernetes: bool,
-    /// The client URLs of the members. The signing host is one of their hosts.
+    /// The client URLs of the members. Each of their hosts signs.
     pub(crate) endpoints: Vec<String>,
     pub(crate) signer_port: u16,
     /// The fraction of its validity after which the certificate is renewed.
@@ -162,6 +162,7 @@ impl ApplicationDir {
             leaves: Vec::from_iter(renews.then(|| self.csr()).transpose()?),
             peer_port: None,
             purpose: Purpose::Application,
+            stage: None,
         })?;
         let certificate = match granted.leaves.into_iter().next() {
             Some(certificate) => certificate,
@@ -203,7 +204,7 @@ impl ApplicationDir {
         })
     }
 
-    /// Tries every host, because the CA may have moved.
+    /// Tries every host, because some may be down.
     fn send(&self, request: &SigningRequest) -> Result<GrantedCertificates, PkiError> {
         let config = self
             .tls_files()
@@ -222,9 +223,7 @@ impl ApplicationDir {
                 Err(error) => problems.push(error.with_advice()),
             }
         }
-        problems.push(
-            "Only the host with the CA listens. If the CA was replaced, copy the client's new files here.".to_owned(),
-        );
+        problems.push("If the CA was replaced, copy the client's new files here.".to_owned());
         Err(PkiError::refused(problems.join("\n")))
     }
 }

@@ -1,4 +1,4 @@
-//! The applications whose certificates the signing host renews. The list follows `[[clients]]`.
+//! The applications whose certificates the signers renew. The list follows `[[clients]]`.
 
 use std::collections::BTreeMap;
 
@@ -6,9 +6,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{CertDir, PkiError, RevokedUsers};
+use crate::clock;
 use crate::host::state_file;
 
-const FILE: &str = "applications.json";
+pub(crate) const APPLICATIONS_FILE: &str = "applications.json";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Applications {
@@ -21,12 +22,49 @@ pub(crate) struct Applications {
     pub(crate) revoked: RevokedUsers,
 }
 
+/// The content of the file.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct ApplicationsRecord {
+    #[serde(flatten)]
+    list: Applications,
+    /// Of two members' lists, the one with the higher number is newer. Absent before 0.6.0.
+    #[serde(default)]
+    serial: u64,
+}
+
 impl Applications {
     pub(crate) fn read(dir: &CertDir) -> Result<Applications, PkiError> {
-        Ok(state_file::read(&dir.authority_path(FILE))?.unwrap_or_default())
+        Ok(ApplicationsRecord::read(dir)?.list)
     }
 
     pub(crate) fn write(&self, dir: &CertDir) -> Result<(), PkiError> {
-        dir.write_secret(FILE, &serde_json::to_vec_pretty(self).expect("it can be serialized"))
+        // The time orders it after the changes that this host has missed.
+        let next = ApplicationsRecord::read(dir)?.serial.saturating_add(1);
+        let record = ApplicationsRecord {
+            list: self.clone(),
+            serial: next.max(clock::unix_seconds()),
+        };
+        record.write(dir)
+    }
+}
+
+impl ApplicationsRecord {
+    pub(super) fn read(dir: &CertDir) -> Result<ApplicationsRecord, PkiError> {
+        Ok(state_file::read(&dir.authority_path(APPLICATIONS_FILE))?.unwrap_or_default())
+    }
+
+    fn write(&self, dir: &CertDir) -> Result<(), PkiError> {
+        dir.create(true)?;
+        let json = serde_json::to_vec_pretty(self).expect("it can be serialized");
+        dir.write_secret(APPLICATIONS_FILE, &json)
+    }
+
+    /// Leaves this host with the newer of the two lists, and with the revocations of both.
+    pub(super) fn merge_into(&self, dir: &CertDir) -> Result<(), PkiError> {
+        let own = ApplicationsRecord::read(dir)?;
+        let is_newer = self.serial > own.serial || own == ApplicationsRecord::default();
+        let mut merged = if is_newer { self.clone() } else { own.clone() };
+        merged.list.revoked.0 = &own.list.revoked.0 | &self.list.revoked.0;
+        if merged == own { Ok(()) } else { merged.write(dir) }
     }
 }

@@ -109,7 +109,7 @@ impl CertDir {
         self.path.join(format!("{role}.key"))
     }
 
-    /// The path of a CA file. Such files exist only on the signing host, and only root can read them.
+    /// The path of a CA file. Only root can read such files.
     pub(crate) fn authority_path(&self, name: &str) -> PathBuf {
         self.path.join("authority").join(name)
     }

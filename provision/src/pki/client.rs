@@ -23,7 +23,7 @@ use super::protocol::{
 };
 use super::renewal::{IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, install_certificate, key};
 use super::token::{Token, TokenSecret};
-use super::{CertDir, CertificateSpec, PkiError, TrustedCas};
+use super::{CertDir, CertificateSpec, LeafCertificate, PkiError, TrustedCas};
 use crate::client::TlsFiles;
 use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
@@ -107,6 +107,7 @@ impl SignerRecord {
             leaves: Vec::new(),
             peer_port: None,
             purpose,
+            stage: None,
         }
     }
 
@@ -201,6 +202,7 @@ impl JoinRequest {
             leaves: self.csrs.clone(),
             peer_port: self.peer_port,
             purpose: Purpose::Sign,
+            stage: None,
         };
         exchange(signer, config, &request, credential)
     }
@@ -263,7 +265,7 @@ pub(crate) fn signer_address(spec: &Spec) -> Option<String> {
     Some(SignerRecord::read(&CertDir::for_host(&spec.tls)).ok()??.address)
 }
 
-fn peer_port(spec: &Spec) -> Option<u16> {
+pub(super) fn peer_port(spec: &Spec) -> Option<u16> {
     spec.listen.advertise_peer.first().map(|url| match url {
         AdvertisedUrl::HostName { port, .. } => *port,
         AdvertisedUrl::Fixed(url) => url.port(),
@@ -320,9 +322,16 @@ fn request_as_member(
     signer: &SignerRecord,
     request: &SigningRequest,
 ) -> Result<GrantedCertificates, PkiError> {
-    let url: HttpUrl = format!("https://{}", signer.address)
-        .parse()
-        .map_err(PkiError::refused)?;
+    request_as_member_at(dir, &signer.address, request)
+}
+
+/// `signer` is `HOST:PORT`.
+pub(super) fn request_as_member_at(
+    dir: &CertDir,
+    signer: &str,
+    request: &SigningRequest,
+) -> Result<GrantedCertificates, PkiError> {
+    let url: HttpUrl = format!("https://{signer}").parse().map_err(PkiError::refused)?;
     if let Some(expiry) = certificates::describe_expiry(&dir.certificate_path(LeafRole::Peer), clock::unix_seconds()) {
         return Err(PkiError::Refused(
             CommandError::failed(format!("{expiry}, so {signer} no longer accepts it"))
@@ -333,14 +342,25 @@ fn request_as_member(
                 )),
         ));
     }
+    exchange(&url, member_config(dir)?, request, Credential::Member)
+}
+
+/// The certificate of the server at a member's peer URL.
+pub(super) fn presented_certificate(dir: &CertDir, url: &HttpUrl) -> Result<LeafCertificate, PkiError> {
+    let connection = connect(url, member_config(dir)?).map_err(PkiError::refused)?;
+    let presented = connection.tls().peer_certificates().and_then(<[_]>::first);
+    let presented = presented.ok_or_else(|| refused(url, "it has no certificate"))?;
+    LeafCertificate::from_der(presented).map_err(PkiError::refused)
+}
+
+fn member_config(dir: &CertDir) -> Result<Arc<ClientConfig>, PkiError> {
     let files = TlsFiles {
         ca_file: dir.bundle_path(),
         pair: Some((dir.certificate_path(LeafRole::Peer), dir.key_path(LeafRole::Peer))),
     };
-    let config = files
+    files
         .client_config()
-        .map_err(|error| PkiError::refused(error.to_string()))?;
-    exchange(&url, config, request, Credential::Member)
+        .map_err(|error| PkiError::refused(error.to_string()))
 }
 
 pub(super) fn exchange(
@@ -375,19 +395,23 @@ fn demands_certificate(error: &std::io::Error) -> bool {
     tls == Some(&rustls::Error::AlertReceived(AlertDescription::CertificateRequired))
 }
 
+fn connect(url: &HttpUrl, config: Arc<ClientConfig>) -> std::io::Result<Connection<ClientConnection>> {
+    let socket = crate::client::net::connect(url, CONNECT_TIMEOUT)?;
+    let name = match url.host() {
+        Host::Ip(ip) => ServerName::from(*ip),
+        Host::Name(name) => ServerName::try_from(name.clone()).map_err(std::io::Error::other)?,
+    };
+    let tls = ClientConnection::new(config, name).map_err(std::io::Error::other)?;
+    Connection::open(tls, socket)
+}
+
 fn round_trip(
     signer: &HttpUrl,
     config: Arc<ClientConfig>,
     body: String,
     credential: Credential<'_>,
 ) -> std::io::Result<SigningResponse> {
-    let socket = crate::client::net::connect(signer, CONNECT_TIMEOUT)?;
-    let name = match signer.host() {
-        Host::Ip(ip) => ServerName::from(*ip),
-        Host::Name(name) => ServerName::try_from(name.clone()).map_err(std::io::Error::other)?,
-    };
-    let tls = ClientConnection::new(config, name).map_err(std::io::Error::other)?;
-    let mut connection = Connection::open(tls, socket)?;
+    let mut connection = connect(signer, config)?;
     let binding = connection.binding()?;
     let token = match credential {
         Credential::Pinned(token) | Credential::Seed(token) => Some(TokenProof {

@@ -181,7 +181,7 @@ fn without_tokens_only_joined_hosts_are_admitted() {
     let root = temp_dir();
     let [n1, n2, n3] = nodes(root.path());
     let now = clock::unix_seconds();
-    let admitted = || admission(&n1.dir, now).expect("readable");
+    let admitted = || admission(&n1.dir, &n1.spec, now).expect("readable");
     assert_eq!(admitted(), Admission::Closed);
     // No host is allowed to connect, so the signing server exits by itself.
     with_signing_server(&n1, |_| ());
@@ -335,20 +335,10 @@ fn renewal_and_ca_rotation_cause_no_client_errors() {
             join_with_token(node, &good, url).expect(node.name);
         }
 
-        // 1. Start a cluster of three members.
-        let members: Vec<String> = nodes
-            .iter()
-            .map(|node| format!("{}={}", node.name, node.spec.listen.peer[0]))
-            .collect();
-        let mut servers = Vec::new();
-        for node in &nodes {
-            let mut environment = rendered_env(&node.spec);
-            environment.retain(|(key, _)| key != "ETCD_INITIAL_CLUSTER");
-            environment.push(("ETCD_INITIAL_CLUSTER".to_owned(), members.join(",")));
-            servers.push(spawn_from_environment(&environment));
-        }
-        for (server, node) in servers.iter_mut().zip(&nodes) {
-            wait_until_healthy(server, &node.spec);
+        // 1. Start a cluster of three members, which all get the CA's key.
+        let _servers = start_members(&nodes);
+        for node in &nodes[1..] {
+            assert_eq!(follow(node), Some(CopyChange::Received));
         }
 
         let results = Arc::new(ClientResults::default());
@@ -395,7 +385,7 @@ fn renewal_and_ca_rotation_cause_no_client_errors() {
                         }
                         // Renew one host after the other, as the timers do.
                         let late = &nodes[3 - pending.len()];
-                        renewed(late);
+                        assert_eq!(follow(late), Some(CopyChange::Received));
                     }
                 }
                 wait_for_progress(10);
@@ -409,37 +399,120 @@ fn renewal_and_ca_rotation_cause_no_client_errors() {
             for node in nodes {
                 let trust = node.dir.trust().expect("readable").expect("trust");
                 assert_eq!(trust.fingerprints(), [new.fingerprint()], "{}", node.name);
+                assert_eq!(node.dir.authority().expect("a key").fingerprint(), new.fingerprint());
+                assert!(Rotation::read(&node.dir).expect("readable").is_none());
+                assert!(!node.dir.authority_path("old.key").exists());
                 for role in LeafRole::ALL {
                     let leaf = node.dir.leaf(role).expect("readable").expect("a leaf");
                     leaf.verify(role, &trust, clock::unix_seconds()).expect(node.name);
                 }
             }
-            assert!(Rotation::read(&nodes[0].dir).expect("readable").is_none());
-            assert!(!nodes[0].dir.authority_path("old.key").exists());
         });
         let failed = results.failed.lock().expect("failures");
         assert!(failed.is_empty(), "{failed:?}");
         assert!(results.done.load(Ordering::SeqCst) > 100);
-
-        // 5. A removed host gets no further certificates.
-        let [first, _, last] = &nodes;
-        let id = MemberClient::status_at(&MemberAddress::local(&last.spec))
-            .expect("a status")
-            .member_id;
-        let refusal = clock::wait_for(std::time::Duration::from_secs(120), || {
-            // Both steps may fail during an election.
-            let _ = MembershipClient::connect(&MemberAddress::local(&first.spec)).and_then(|mut it| it.remove(id));
-            std::thread::sleep(std::time::Duration::from_secs(2));
-            let error = renew_all(
-                &last.dir,
-                &last.spec,
-                last.name,
-                clock::unix_seconds(),
-                KeyPolicy::Reuse,
-            )
-            .err()?;
-            error.to_string().contains("n3 is not a member").then_some(())
-        });
-        assert!(refusal.is_some());
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn only_present_members_get_and_keep_the_key_of_the_ca() {
+    let root = temp_dir();
+    let nodes = nodes(root.path());
+    let [n1, n2, n3] = &nodes;
+    let list = Applications {
+        validities: [("web".to_owned(), 86_400)].into(),
+        endpoints: Vec::new(),
+        revoked: RevokedUsers(["web".to_owned()].into()),
+    };
+    list.write(&n1.dir).expect("written");
+    let good = token(n1, "127.0.0.1", 3);
+    with_signing_server(n1, |url| {
+        // The former host has had the name and the address of n2.
+        let former = Node {
+            dir: CertDir::new(&root.path().join("former"), FileOwner::current_user()),
+            spec: n2.spec.clone(),
+            name: n2.name,
+        };
+        for node in [&former, n2, n3] {
+            join_with_token(node, &good, url).expect(node.name);
+        }
+        let _servers = start_members(&nodes);
+
+        // 1. Neither a member's former certificate nor its other ones get the key.
+        check_gets_no_key(&former, "no member responds");
+        for role in [LeafRole::Server, LeafRole::Client, LeafRole::Metrics] {
+            let pair = [n2.dir.certificate_path(role), n2.dir.key_path(role)];
+            let as_peer = [
+                former.dir.certificate_path(LeafRole::Peer),
+                former.dir.key_path(LeafRole::Peer),
+            ];
+            for (from, to) in pair.iter().zip(as_peer) {
+                std::fs::copy(from, to).expect("copied");
+            }
+            check_gets_no_key(&former, "not the certificate of a member");
+        }
+
+        // 2. A member gets it, with the revocations, and then has nothing to fetch.
+        assert_eq!(follow(n3), Some(CopyChange::Received));
+        assert_eq!(Applications::read(&n3.dir).expect("readable"), list);
+        assert_eq!(follow(n3), None);
+
+        // 3. A removed host deletes its copy, and gets neither another nor certificates.
+        let status = MemberClient::status_at(&MemberAddress::local(&n3.spec)).expect("a status");
+        let deleted = clock::wait_for(std::time::Duration::from_secs(120), || {
+            // The removal fails during an election.
+            let _ = MembershipClient::connect(&MemberAddress::local(&n1.spec))
+                .and_then(|mut client| client.remove(status.member_id));
+            std::thread::sleep(std::time::Duration::from_secs(2));
+            fetch_shares(n3).adopt(&n3.dir).expect("adopted")
+        });
+        assert_eq!(deleted, Some(CopyChange::Deleted));
+        assert_eq!(fetch_shares(n3).adopt(&n3.dir).expect("adopted"), None);
+        let error =
+            renew_all(&n3.dir, &n3.spec, n3.name, clock::unix_seconds(), KeyPolicy::Reuse).expect_err("removed");
+        assert!(error.to_string().contains("n3 is not a member"), "{error}");
+
+        // 4. The new CA of a rotation after a leak is not given to anybody.
+        start_key_rotation(&n1.dir, &n1.spec, n1.name, clock::unix_seconds()).expect("started");
+        check_gets_no_key(n2, "over ssh");
+    });
+}
+
+/// The members stop when the result is dropped.
+fn start_members(nodes: &[Node; 3]) -> impl Sized {
+    let members: Vec<String> = nodes
+        .iter()
+        .map(|node| format!("{}={}", node.name, node.spec.listen.peer[0]))
+        .collect();
+    let mut servers = Vec::new();
+    for node in nodes {
+        let mut environment = rendered_env(&node.spec);
+        environment.retain(|(key, _)| key != "ETCD_INITIAL_CLUSTER");
+        environment.push(("ETCD_INITIAL_CLUSTER".to_owned(), members.join(",")));
+        servers.push(spawn_from_environment(&environment));
+    }
+    for (server, node) in servers.iter_mut().zip(nodes) {
+        wait_until_healthy(server, &node.spec);
+    }
+    servers
+}
+
+fn fetch_shares(node: &Node) -> Shares {
+    Shares::fetch(&node.dir, &node.spec, node.name, Vec::new).expect(node.name)
+}
+
+/// What the timer of a host does.
+fn follow(node: &Node) -> Option<CopyChange> {
+    let change = fetch_shares(node).adopt(&node.dir).expect(node.name);
+    renewed(node);
+    change
+}
+
+#[track_caller]
+fn check_gets_no_key(node: &Node, reason: &str) {
+    let shares = fetch_shares(node);
+    assert!(shares.errors.concat().contains(reason), "{shares:?}");
+    assert_eq!(shares.adopt(&node.dir).expect("adopted"), None);
+    assert!(!node.dir.has_authority());
 }

@@ -1,4 +1,4 @@
-//! The hosts that have joined, as recorded on the signing host.
+//! The hosts that have joined with a token of this host. It signs for them until they have the CA's key.
 
 use serde::{Deserialize, Serialize};
 
@@ -78,11 +78,9 @@ impl JoinedHosts {
         Ok(())
     }
 
-    /// Whether the host with this peer certificate is a member, or the members are unknown. The port tells apart
-    /// members that share an address.
+    /// Whether the host with this peer certificate is a member, or the members are unknown.
     pub(super) fn may_be_member(&self, certificate: &LeafCertificate, port: Option<u16>) -> bool {
-        let is_own =
-            |url: HttpUrl| certificate.has_names(&[url.host().bare()]) && port.is_none_or(|port| port == url.port());
+        let is_own = |url: HttpUrl| certificate.is_for_peer_url(&url, port);
         self.members.is_empty() || self.members.iter().flat_map(|url| url.parse()).any(is_own)
     }
 }

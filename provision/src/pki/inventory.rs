@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use super::client::SignerRecord;
 use super::hosts::JoinedHosts;
 use super::{
-    Applications, CertDir, CertificateAuthority, PkiError, RecordedCa, Rotation, cert_dir, missing_certificates, names,
+    Applications, CaStage, CertDir, CertificateAuthority, PkiError, RecordedCa, Rotation, cert_dir,
+    missing_certificates, names,
 };
 use crate::config::{LeafRole, Spec, TlsMode};
 
@@ -20,10 +21,10 @@ pub(crate) struct PkiInventory {
     /// When that CA was created, in Unix seconds.
     #[serde(default)]
     pub(crate) authority_created: Option<u64>,
-    /// On the host with the CA: the peer certificates with which other hosts can renew.
+    /// The peer certificates with which hosts without the key can renew here.
     pub(crate) renewable: Vec<String>,
     pub(crate) peer: Option<String>,
-    /// Where this host renews its certificates, as `HOST:PORT`.
+    /// Where this host renews its certificates if it lacks the key, as `HOST:PORT`.
     pub(crate) signer: Option<String>,
     /// Whether a certificate is missing or unusable.
     pub(crate) is_incomplete: bool,
@@ -56,7 +57,22 @@ pub(crate) fn trusted_cas(spec: &Spec) -> Vec<String> {
 }
 
 impl PkiInventory {
-    /// On the host with the CA: a warning if a rotation is unfinished, or was lost with an earlier such host.
+    /// `None` without the CA's key.
+    pub(crate) fn stage(&self) -> Option<CaStage> {
+        Some(CaStage {
+            ca: self.authority.clone()?,
+            trusts_others: self.trusted.len() > 1,
+            rotation: self.rotation.clone(),
+        })
+    }
+
+    /// Whether this host has the copy of the CA that `source` would give it.
+    pub(crate) fn has_authority_of(&self, source: &PkiInventory) -> bool {
+        let shared = |inventory: &PkiInventory| inventory.rotation.clone().and_then(Rotation::for_followers);
+        self.authority == source.authority && self.trusted == source.trusted && shared(self) == shared(source)
+    }
+
+    /// A warning if a rotation is unfinished, or was lost with the hosts that knew of it.
     pub(crate) fn rotation_warning(&self) -> Option<String> {
         const LOST: &str = "the members trust several CAs, but no replacement is in progress. If one was lost with its host, old keys still work; repeat it: provision pki rotate-ca --cluster FILE";
         match &self.rotation {

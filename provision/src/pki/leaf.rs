@@ -12,7 +12,7 @@ use x509_parser::public_key::PublicKey;
 
 use super::CertificateError;
 use super::authority::{BACKDATING_MIN, backdating, fingerprint};
-use crate::config::{LeafRole, TimeSpan};
+use crate::config::{HttpUrl, LeafRole, TimeSpan};
 
 /// A parsed certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,6 +79,11 @@ impl LeafCertificate {
             let same = |own: &String| own.eq_ignore_ascii_case(name);
             self.names.iter().any(same)
         })
+    }
+
+    /// Whether its host can be the member at `url`. The host's `port` tells apart members that share an address.
+    pub(super) fn is_for_peer_url(&self, url: &HttpUrl, port: Option<u16>) -> bool {
+        self.has_names(&[url.host().bare()]) && port.is_none_or(|port| port == url.port())
     }
 
     /// Checks that a CA in `trust` issued the certificate for use as `role`, and that the certificate is valid at

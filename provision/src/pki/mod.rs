@@ -1,9 +1,9 @@
-//! The cluster's own PKI: a CA on one host and certificates on every host. The CA and the certificates can be replaced
-//! while the cluster runs.
+//! The cluster's own PKI: a CA whose key every member has, and certificates on every host. The CA and the certificates
+//! can be replaced while the cluster runs.
 //!
-//! `tls.dir` contains `ca.crt` (the trusted CAs) and a certificate with its key for each role. `authority/` exists on
-//! one host only and belongs to root. It holds the CA key, the tokens, the joined hosts, and the state of a rotation in
-//! progress.
+//! `tls.dir` contains `ca.crt` (the trusted CAs) and a certificate with its key for each role. `authority/` belongs to
+//! root. The members share the CA's key, the state of a rotation and the list of applications in it. The tokens, and the
+//! hosts that have joined with them, are known only to the host that has created the token.
 //!
 //! A client reads a certificate and its key from two files, and a renewal may happen between the two reads. A renewal
 //! therefore replaces only the certificate file, with a new certificate for the existing key.
@@ -38,13 +38,15 @@ mod seed;
 #[cfg(test)]
 mod seed_tests;
 mod serve;
+mod shared_authority;
+mod sharing;
 mod signing;
 mod status;
 mod token;
 
 pub(crate) use crate::host::clock_doubt::ClockReading;
 pub(crate) use application_dir::{ApplicationDir, ApplicationSettings, client_env};
-pub(crate) use applications::Applications;
+pub(crate) use applications::{APPLICATIONS_FILE, Applications};
 pub(crate) use authority::{CertificateAuthority, CertificateSpec};
 pub(crate) use ca_copy::CaCopy;
 pub(crate) use cert_dir::{CertDir, FileOwner};
@@ -65,6 +67,8 @@ pub(crate) use revoked_users::{RevokedUsers, application_of};
 pub(crate) use rotation::{Rotation, RotationPhase, RotationProgress, advance_rotation, start_key_rotation};
 pub(crate) use seed::{SeedJoin, confirm_join, create_seeded_ca, waiting_hosts};
 pub(crate) use serve::{Admission, ConnectionOutcome, admission, serve};
+pub(crate) use shared_authority::{AuthorityChange, CaStage, SharedAuthority, signing_files};
+pub(crate) use sharing::{CopyChange, Shares};
 #[cfg(test)]
 pub(crate) use status::CertificateProblem;
 pub(crate) use status::{CertificateStatus, ProblemKind, certificate_statuses, has_former_host_name, renewal_warnings};
@@ -127,10 +131,10 @@ impl Failure for PkiError {
             PkiError::Host(error) => error.hints(),
             PkiError::ClockBehind(_) => vec![Hint::run("correct the clock first", shell_command!["timedatectl"])],
             PkiError::SignerUnreachable { .. } => vec![Hint::text(
-                "provision pki serve listens there while a token is valid, or once hosts have joined",
+                "provision pki serve listens there if that host has the CA's key, and a valid token or other members",
             )],
             PkiError::NoAuthority(_) => vec![Hint::text(
-                "run the command on the host with the CA; if that was this host, put a copy of the key back",
+                "a member gets it from the others with provision pki renew; if no host has it, put a copy of the key back",
             )],
             PkiError::WouldLockOut(_) => vec![
                 Hint::run(

@@ -7,6 +7,8 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::CaStage;
+use super::sharing::Share;
 use crate::client::net::DeadlineSocket;
 use crate::config::LeafRole;
 
@@ -43,6 +45,9 @@ pub(super) struct SigningRequest {
     pub(super) peer_port: Option<u16>,
     #[serde(default)]
     pub(super) purpose: Purpose,
+    /// For [`Purpose::Share`]: the host's copy of the CA, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) stage: Option<CaStage>,
 }
 
 /// A signing host of an earlier release treats every request as [`Purpose::Sign`].
@@ -56,6 +61,8 @@ pub(super) enum Purpose {
     RetireOldKeys,
     /// The sender is an application, and `host` is its name.
     Application,
+    /// A member asks for what the members share. Release 0.5.0 refuses this.
+    Share,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -86,6 +93,8 @@ pub(super) struct GrantedCertificates {
     /// For an application: the client URLs of the members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) endpoints: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) share: Option<Share>,
 }
 
 /// A connection after its handshake.

@@ -230,7 +230,7 @@ pub(crate) fn init(dir: &CertDir, cluster: &str, now: u64) -> Result<Certificate
     Ok(authority)
 }
 
-/// Clients of a wildcard listener may use any address of the host. Only the host with the CA gets them, because the
+/// Clients of a wildcard listener may use any address of the host. Only a host with the CA gets them, because the
 /// others may ask only for the names that their token has allowed.
 fn add_own_addresses(request: &mut CertificateSpec, spec: &Spec, host: &str) -> Result<(), PkiError> {
     if request.role != LeafRole::Server || !spec.listen.client.iter().any(HttpUrl::is_wildcard) {

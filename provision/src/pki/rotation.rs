@@ -25,10 +25,10 @@ use crate::host::{remove_if_present, state_file};
 /// one as about to expire.
 const PROBE_VALIDITY: TimeSpan = TimeSpan::from_hours(24 * 365);
 /// Files of a rotation, removed at its end.
-const ROTATION_FILES: [&str; 5] = ["next.key", "next.crt", "old.key", "old.crt", "rotation.json"];
+pub(super) const ROTATION_FILES: [&str; 5] = ["next.key", "next.crt", "old.key", "old.crt", "rotation.json"];
 
 /// The stage of a rotation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum RotationPhase {
     /// Both CAs are distributed. This phase lasts until every member trusts both CAs.
@@ -46,7 +46,7 @@ pub(crate) struct Rotation {
     /// SHA-256 of both CA certificates. `old` is empty if the key of that CA is lost.
     pub(crate) old: String,
     pub(crate) new: String,
-    /// Whether every host must join again with new keys, so that no copy of an old key can follow.
+    /// Whether every host gets the new CA over ssh and replaces its keys, so that no copy of an old key can follow.
     #[serde(default)]
     pub(crate) replaces_keys: bool,
 }
@@ -98,9 +98,17 @@ impl Rotation {
         Ok(state_file::read(&dir.authority_path("rotation.json"))?)
     }
 
+    /// The record that the other members get. For them the rotation ends when they drop the old CA.
+    pub(crate) fn for_followers(self) -> Option<Rotation> {
+        (self.phase != RotationPhase::OldRemoved).then_some(self)
+    }
+
+    pub(crate) fn to_json(&self) -> String {
+        serde_json::to_string_pretty(self).expect("it can be serialized")
+    }
+
     fn write(&self, dir: &CertDir) -> Result<(), PkiError> {
-        let bytes = serde_json::to_vec_pretty(self).expect("it can be serialized");
-        dir.write_secret("rotation.json", &bytes)
+        dir.write_secret("rotation.json", self.to_json().as_bytes())
     }
 }
 
@@ -124,7 +132,10 @@ pub(crate) fn advance_rotation(dir: &CertDir, spec: &Spec, host: &str, now: u64)
             if !pending.is_empty() {
                 return Ok(waiting(&rotation, pending));
             }
-            dir.write_authority("old", &old)?;
+            // An interrupted copy from another member has already replaced both.
+            if old.fingerprint() != new.fingerprint() {
+                dir.write_authority("old", &old)?;
+            }
             rotation.phase = RotationPhase::LeavesReissued;
             rotation.write(dir)?;
             reissue(dir, spec, host, now)?;

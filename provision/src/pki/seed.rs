@@ -143,7 +143,8 @@ impl<'a> SeedJoin<'a> {
 /// When the signing host does not respond or rejects the certificate.
 pub(crate) fn confirm_join(dir: &CertDir) -> Result<(), PkiError> {
     match SignerRecord::read(dir)? {
-        Some(signer) => fetch_bundle(dir, &signer).map(drop),
-        None => Ok(()),
+        // A host that has the CA's key has confirmed before it asked for that.
+        Some(signer) if !dir.has_authority() => fetch_bundle(dir, &signer).map(drop),
+        _ => Ok(()),
     }
 }

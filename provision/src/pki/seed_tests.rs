@@ -135,6 +135,7 @@ fn signer_without_the_token_is_not_trusted() {
         let envelope: Envelope = connection.receive().expect("a request");
         let authority = stranger.dir.authority().expect("a CA").pem().to_owned();
         let granted = GrantedCertificates {
+            share: None,
             endpoints: Vec::new(),
             bundle: authority.clone(),
             authority,

@@ -1,5 +1,5 @@
-//! The server that signs certificates. It runs while a token is valid, so that hosts can join, and after any host has
-//! joined, so that hosts can renew. Without a valid token, the TLS handshake requires a certificate of the cluster.
+//! The server that signs certificates. It runs on every member of a cluster, and on a single host while a token is valid
+//! or it has applications. Without a valid token, the TLS handshake requires a certificate of the cluster.
 
 use std::io::ErrorKind;
 use std::net::{TcpListener, TcpStream};
@@ -22,7 +22,7 @@ use super::token::TokenStore;
 use super::{Applications, CertDir, PkiError, cert_dir};
 use crate::clock;
 use crate::command::CommandError;
-use crate::config::{LeafRole, Spec};
+use crate::config::{Cluster, LeafRole, Spec};
 use crate::host::file_error;
 
 /// Limit of simultaneous connections.
@@ -34,9 +34,9 @@ const ACCEPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Which hosts may connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// No host may connect: there is no valid token, and no host has joined.
+    /// No host may connect: this one lacks the CA's key, or nobody needs it.
     Closed,
-    /// Only hosts that have joined, and applications.
+    /// Only members, hosts that have joined, and applications.
     JoinedOnly,
     /// Hosts that have joined, and hosts with a token.
     TokenHolders,
@@ -54,11 +54,15 @@ pub(crate) struct ConnectionOutcome {
 ///
 /// # Errors
 /// When the recorded tokens or hosts cannot be read.
-pub(crate) fn admission(dir: &CertDir, now: u64) -> Result<Admission, PkiError> {
+pub(crate) fn admission(dir: &CertDir, spec: &Spec, now: u64) -> Result<Admission, PkiError> {
+    if !dir.has_authority() {
+        return Ok(Admission::Closed);
+    }
     if TokenStore::read(dir)?.any_valid(now) {
         return Ok(Admission::TokenHolders);
     }
-    if JoinedHosts::read(dir)?.hosts.is_empty() && Applications::read(dir)?.validities.is_empty() {
+    let is_alone = matches!(spec.cluster, Cluster::Single | Cluster::Unset);
+    if is_alone && JoinedHosts::read(dir)?.hosts.is_empty() && Applications::read(dir)?.validities.is_empty() {
         Ok(Admission::Closed)
     } else {
         Ok(Admission::JoinedOnly)
@@ -86,7 +90,7 @@ pub(crate) fn serve(
         while !stop() {
             let accepted = listener.accept();
             let now = clock::unix_seconds();
-            let (admission, socket, from) = match (admission(dir, now), accepted) {
+            let (admission, socket, from) = match (admission(dir, spec, now), accepted) {
                 (Ok(Admission::Closed), _) => break,
                 (Ok(admission), Ok((socket, from))) => (admission, socket, from),
                 (Err(error), Ok((_, from))) => {

@@ -9,15 +9,16 @@ use rustls::ServerConnection;
 use super::authority::fingerprint;
 use super::hosts::{JoinedHost, JoinedHosts};
 use super::protocol::{Connection, Envelope, GrantedCertificates, Purpose, SigningRequest, SigningResponse};
+use super::sharing::Share;
 use super::token::{TokenClaim, allows};
 use super::{
     Applications, CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, TokenStore, TrustedCas,
-    application_of, cert_dir, common_name,
+    application_of, cert_dir, common_name, sharing,
 };
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock;
 use crate::command::CommandError;
-use crate::config::{LeafRole, Spec, TimeSpan, is_certificate_name};
+use crate::config::{Cluster, LeafRole, Spec, TimeSpan, is_certificate_name};
 use crate::host::render::PEER_COMMON_NAME;
 
 /// Limit of names in one certificate.
@@ -72,6 +73,10 @@ pub(super) fn handle_request(
         let presented = LeafCertificate::from_der(presented).map_err(CommandError::caused_by)?;
         if signing.request.purpose == Purpose::Application {
             signing.for_application(&presented)
+        } else if signing.request.purpose == Purpose::Share {
+            let share = Some(sharing::respond(dir, spec, &presented, &signing.request)?);
+            let granted = signing.grant(&dir.authority()?, Vec::new());
+            granted.map(|granted| GrantedCertificates { share, ..granted })
         } else {
             let members = signing.needs_membership().then(|| peer_urls(spec)).flatten();
             let _guard = lock();
@@ -84,7 +89,9 @@ pub(super) fn handle_request(
             .flatten()
         }
     };
-    Ok((SigningResponse::Granted(granted?), signing.describe()))
+    let granted = granted?;
+    let description = signing.describe(&granted);
+    Ok((SigningResponse::Granted(granted), description))
 }
 
 impl<'a> Signing<'a> {
@@ -187,7 +194,7 @@ impl<'a> Signing<'a> {
         match self.request.purpose {
             Purpose::RetireOldKeys => host.shown = vec![fingerprint],
             Purpose::Sign => host.seen = self.now,
-            Purpose::Check | Purpose::Application => {}
+            Purpose::Check | Purpose::Application | Purpose::Share => {}
         }
         Ok(granted)
     }
@@ -204,7 +211,7 @@ impl<'a> Signing<'a> {
         let Some(seconds) = validities.get(name).filter(|_| is_own_certificate) else {
             return Err(PkiError::refused(format!("the cluster's file has no client {user:?}")));
         };
-        if revoked.user_of(name) != *user {
+        if revoked.user_of(name) != *user || !self.may_be_user(user)? {
             return Err(PkiError::refused(format!(
                 "this certificate was revoked when {name} was removed; copy its new files here"
             )));
@@ -236,6 +243,19 @@ impl<'a> Signing<'a> {
             endpoints,
             ..self.grant(&authority, leaves)?
         })
+    }
+
+    /// This host may have missed a revocation while it was down, so in a cluster a quorum has the last word.
+    fn may_be_user(&self, user: &str) -> Result<bool, PkiError> {
+        if self.spec.cluster == Cluster::Single {
+            return Ok(true);
+        }
+        let access = MemberClient::connect(&MemberAddress::local(self.spec)).and_then(|mut client| {
+            client.members_linearizable()?;
+            client.access()
+        });
+        let access = access.map_err(|error| PkiError::refused(format!("cannot list the users: {error}")))?;
+        Ok(access.users.contains_key(user) && !access.revoked.contains(user))
     }
 
     fn clock(&self) -> super::ClockReading {
@@ -270,6 +290,7 @@ impl<'a> Signing<'a> {
             leaves,
             signer_proof: None,
             endpoints: Vec::new(),
+            share: None,
         })
     }
 
@@ -282,7 +303,7 @@ impl<'a> Signing<'a> {
         ))
     }
 
-    fn describe(&self) -> String {
+    fn describe(&self, granted: &GrantedCertificates) -> String {
         let SigningRequest {
             host, leaves, purpose, ..
         } = &self.request;
@@ -291,7 +312,10 @@ impl<'a> Signing<'a> {
             _ if !roles.is_empty() => format!("signed {} for {host}", roles.join(", ")),
             Purpose::Sign => format!("sent the trusted CAs to {host}"),
             Purpose::RetireOldKeys => format!("the earlier keys of {host} can no longer renew"),
-            Purpose::Check | Purpose::Application => String::new(),
+            Purpose::Share if matches!(granted.share, Some(Share::ForMember { authority: Some(_), .. })) => {
+                format!("sent the CA's key to {host}")
+            }
+            Purpose::Check | Purpose::Application | Purpose::Share => String::new(),
         }
     }
 }

@@ -46,12 +46,6 @@ clients_get_their_access() {
     wait_for 'the certificate of "web"' db-2 provision status
     wait_for "/web/ uses" db-2 provision status
     operate 0 "In sync" "provision deploy cluster.toml --plan"
-
-    on db-1 systemctl stop holdfast-pki
-    expect 0 "a renewal would fail: db-1.$DOMAIN:2382" db-2 provision pki status
-    expect 0 "holdfast_cert_renewable 0" db-2 provision metrics --stdout
-    on db-1 systemctl start holdfast-pki
-    wait_for "holdfast_cert_renewable 1" db-2 provision metrics --stdout
 }
 
 # is_accepted PAIR NODE PORT: whether a listener responds to the holder of PAIR.crt and PAIR.key.
@@ -102,7 +96,8 @@ no_old_credential_survives_the_remedy_for_a_leak() {
     with_files /srv/web 0 OK "holdfast put /web/new-files 1"
     expect 0 "is unfinished" db-1 provision pki status
     # The holders of the copies try to follow.
-    expect 1 "no host has joined" db-2 provision --tls-dir=/srv/leaked pki renew --all
+    expect 0 "" db-2 provision --tls-dir=/srv/leaked pki renew --all
+    expect 0 "" db-2 test ! -e /srv/leaked/authority/next.key
     expect 1 "" db-2 provision --tls-dir=/srv/leaked pki join "$token@db-1.$DOMAIN:2382"
     operate 0 "" "provision pki renew-client /srv/leaked --now"
     cp -r "$WORK/operator/srv/leaked" "$leak/web"
@@ -214,8 +209,7 @@ expired_members_are_repaired() {
     for node in "${NODES[@]}"; do
         on "$node" systemctl restart --no-block holdfast
     done
-    expect 6 "expired at" db-2 provision status
-    expect 1 "expired on" db-2 provision pki renew
+    wait_for "3 of 3 voting members are healthy" db-2 provision members
     operate 0 "is healthy" "$CLOCK provision deploy cluster.toml"
     with_files /srv/web 1 "expired on" "$CLOCK holdfast get /web/day"
     with_files cluster.secrets/clients/web 0 OK "$CLOCK holdfast put /web/day 900"

@@ -174,5 +174,5 @@ advice_of_teardown_removes_the_tarball() {
     # provision.conf belongs to systemd.
     left=$(find "$WORK"/db-1/{usr,etc/systemd} -name '*holdfast*' -o -name 'provision*' ! -name provision.conf)
     [ -z "$left" ] || fail "these files were not removed: $left"
-    expect 0 "" db-1 test -s /var/lib/holdfast/member/snap/db -a -s /etc/holdfast/pki/authority/ca.key
+    expect 0 "" db-1 test -s /var/lib/holdfast/member/snap/db -a -s /etc/holdfast/pki/server.key
 }

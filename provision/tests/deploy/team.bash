@@ -60,6 +60,7 @@ stale_file_takes_nothing_away() {
 lost_ca_is_replaced_while_the_cluster_serves() {
     local rotate="provision pki rotate-ca --cluster cluster.toml"
     rm "$HOME_DIR/cluster.secrets/ca.key"
+    rm "$WORK"/db-?/etc/holdfast/pki/authority/ca.key
     reinstall db-1
     operate 8 "$rotate" "provision deploy cluster.toml"
     operate 0 "" "systemd-run --quiet --unit=web bash -c '. /srv/web/client.env; etcdctl watch --rev=2 --prefix /web/ >/root/seen'"

@@ -57,6 +57,7 @@ previous_release_is_upgraded_under_load() {
     edit 's/^\[tls\]/&\nrequire_users = true/'
     operate 0 "enable authentication" "provision deploy cluster.toml"
     expect_version "$version"
+    expect_only_key "$HOME_DIR/cluster.secrets/ca.key" "${NODES[@]}"
     wait_for_writes
     operate 0 "$version" "provision status --cluster cluster.toml"
     operate 0 '"changed":0' "provision deploy cluster.toml --json"

@@ -281,7 +281,6 @@ put_key_of_another_ca() {
 }
 
 # expire_certificates SECONDS NODE...: signs them again in the past, so that their 90 days end that long from now.
-# The signer has no record of the new certificates, so it refuses to renew them.
 expire_certificates() {
     local node file library ca_key=$HOME_DIR/cluster.secrets/ca.key
     library=$(faketime_library)

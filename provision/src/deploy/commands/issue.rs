@@ -1,4 +1,4 @@
-//! `provision pki issue --cluster`: has the CA's host issue certificates, and stores them on the operator's machine.
+//! `provision pki issue --cluster`: has a host issue certificates, and stores them on the operator's machine.
 //!
 //! The copy of the CA on the operator's machine is not used, because it may be missing or of an earlier CA.
 
@@ -16,8 +16,8 @@ use crate::deploy::plan::{refuse_foreign, signing_host};
 use crate::deploy::remote::SHORT_LIMIT;
 use crate::exit_code::Exit;
 use crate::output::Output;
-use crate::pki::FileOwner;
 use crate::pki::commands::issue::{self, IssueArguments};
+use crate::pki::{FileOwner, Rotation};
 
 pub(crate) fn run(path: &Path, request: &IssueArguments, output: &Output) -> Result<Exit, CommandError> {
     let file = ClusterFile::read(path)?;
@@ -42,7 +42,7 @@ pub(crate) fn run(path: &Path, request: &IssueArguments, output: &Output) -> Res
     })
 }
 
-/// Returns the host with the CA, and during a rotation the flag for the new CA. The other hosts may be down.
+/// Returns a host with the CA, and during a rotation the flag for the new CA. The other hosts may be down.
 fn find_signer(mut context: Context<'_>) -> Result<(Host, Option<&'static str>), CommandError> {
     let probes = parallel_map(std::mem::take(&mut context.remotes), |remote| {
         remote.probe(&[]).map(|()| remote)
@@ -55,14 +55,11 @@ fn find_signer(mut context: Context<'_>) -> Result<(Host, Option<&'static str>),
     }
     let hosts = observe(&context)?;
     refuse_foreign(&hosts, &Run::default().intent(&context)?)?;
-    let Some(signer) = hosts
-        .iter()
-        .find(|host| host.state.pki.rotation.is_some())
-        .or(signing_host(&hosts))
-    else {
+    let lacks_old_key = |host: &&Host| host.state.pki.rotation.as_ref().is_some_and(Rotation::lacks_old_key);
+    let Some(signer) = hosts.iter().find(lacks_old_key).or(signing_host(&hosts)) else {
         let text = "no reachable host has the cluster's CA";
         return Err(CommandError::of_hosts(Exit::Failed, text).hint(Hint::run(
-            "if its host is lost, this names the next step",
+            "if its hosts are lost, this names the next step",
             shell_command!["provision", "deploy", context.file_argument()],
         )));
     };

@@ -1,7 +1,7 @@
 //! `provision pki rotate-ca --cluster`: replaces the CA and every key.
 //!
-//! The signing host first forgets all hosts. They join again with new keys and tokens that travel over ssh, so a copy
-//! of their old files cannot follow. If the old CA's key is lost, the trust in the new CA travels over ssh too.
+//! One member creates the new CA. It reaches the others over ssh, and each then replaces its own keys, so a copy of their
+//! old files cannot follow.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use crate::deploy::converge::Run;
 use crate::deploy::execute::{self, Credentials, read_authority_file, write_authority_file};
 use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::{Host, observe};
+use crate::deploy::plan::Intent;
 use crate::deploy::plan::rotation::{self, Next};
 use crate::deploy::remote::{Readers, Request, Script};
 use crate::exit_code::Exit;
@@ -79,7 +80,11 @@ impl Rotator<'_> {
         context.secrets.create()?;
         for _ in 0..ROUNDS_MAX {
             let hosts = observe(context)?;
-            match rotation::next(&hosts, &Run::default().intent(context)?, self.has_installed_key)? {
+            let intent = Intent {
+                consents: Vec::from_iter(self.request.remove.iter().cloned().map(Consent::Remove)),
+                ..Run::default().intent(context)?
+            };
+            match rotation::next(&hosts, &intent, self.has_installed_key)? {
                 Next::Execute(steps) => execute::steps(context, &steps)?,
                 Next::Start(signer) if self.is_done => return self.finish(&hosts, signer),
                 Next::Start(signer) => {
@@ -248,9 +253,7 @@ impl Rotator<'_> {
             .collect();
         let mut deadline = Deadline::within(self.request.wait.as_duration());
         loop {
-            others
-                .iter()
-                .try_for_each(|host| self.send(host, Request::RenewCertificates))?;
+            self.let_follow(signer, &others)?;
             let outcome = signer.remote.send(Request::AdvanceRotation)?;
             let (reached, pending): (Vec<_>, Vec<_>) = outcome
                 .steps()?
@@ -259,7 +262,6 @@ impl Rotator<'_> {
             self.is_done = outcome.exit == Exit::Done && rotation.replaces_keys;
             for step in &reached {
                 self.report(signer, &step.detail);
-                // Without this copy, a loss of the signing host would be a loss of the new CA.
                 execute::save_ca(self.context, signer)?;
                 deadline = Deadline::within(self.request.wait.as_duration());
             }
@@ -274,9 +276,14 @@ impl Rotator<'_> {
             }
         }
         // Without the old key, the signing host cannot test whether the others have dropped the old CA, and does not wait.
+        self.let_follow(signer, &others)
+    }
+
+    fn let_follow(&self, signer: &Host, others: &[&Host]) -> Result<(), CommandError> {
+        let authority = execute::read_authority(signer)?;
         others
             .iter()
-            .try_for_each(|host| self.send(host, Request::RenewCertificates))
+            .try_for_each(|host| execute::copy_authority(self.context, &authority, host, Request::RenewCertificates))
     }
 
     fn finish(&self, hosts: &[Host], signer: &Host) -> Result<Exit, CommandError> {
@@ -306,6 +313,5 @@ impl Rotator<'_> {
 }
 
 fn write_rotation(signer: &Host, rotation: &Rotation) -> Result<(), CommandError> {
-    let text = serde_json::to_string_pretty(rotation).expect("it can be serialized");
-    write_authority_file(signer, "rotation.json", &text)
+    write_authority_file(signer, "rotation.json", &rotation.to_json())
 }

@@ -1,11 +1,10 @@
-//! Moves the CA between its host and the operator's machine, and has it sign certificates.
+//! Copies the CA between the hosts and the operator's machine, and has it sign certificates.
 
-use std::time::Duration;
+use std::path::Path;
 
-use super::{RETRY_PAUSE, Task};
-use crate::clock::Deadline;
+use super::{Task, send_until_unlocked};
 use crate::command::{CommandError, Failure};
-use crate::config::LeafRole;
+use crate::config::{LeafRole, TlsMode};
 use crate::deploy::context::Context;
 use crate::deploy::observe::Host;
 use crate::deploy::remote::{Readers, Remote, Request, Script};
@@ -13,11 +12,9 @@ use crate::exit_code::Exit;
 use crate::host::HostError;
 use crate::output::StepStatus;
 use crate::pki::commands::issue::Signed;
-use crate::pki::results::CreatedToken;
-use crate::pki::{CertDir, CertificateAuthority};
-
-/// How long the signing service may take to listen after its unit has started.
-const SIGNER_TIMEOUT: Duration = Duration::from_secs(20);
+use crate::pki::{
+    APPLICATIONS_FILE, Applications, AuthorityChange, CertDir, CertificateAuthority, SharedAuthority, signing_files,
+};
 
 impl Task<'_> {
     pub(super) fn restore_ca(&self) -> Result<(), CommandError> {
@@ -29,27 +26,100 @@ impl Task<'_> {
         write_authority_file(self.host, "ca.key", &ca.key_pem())
     }
 
-    /// Creates a token for the host's names, uses it, and revokes it.
     pub(super) fn get_certificates(&self, signer: &Host) -> Result<(), CommandError> {
-        let names = &self.host.state.pki.names;
-        let created: CreatedToken = signer
-            .remote
-            .send(Request::CreateToken { names })?
-            .success()?
-            .result()?;
-        let request = Request::GetCertificates {
-            invitation: &format!("{}@{}", created.token, signer.entry().signer_address()),
-            has_new_keys: signer.state.pki.rotation.as_ref().is_some_and(|it| it.replaces_keys),
-        };
-        let deadline = Deadline::within(SIGNER_TIMEOUT);
-        let mut joined = self.send(request);
-        while joined.as_ref().is_err_and(|error| error.exit() == Exit::Failed) && !deadline.remaining().is_zero() {
-            std::thread::sleep(RETRY_PAUSE);
-            joined = self.send(request);
+        let (host, own) = (self.host, &self.host.state.pki);
+        create_authority_dir(host)?;
+
+        // The revocations come first. A host that has a list gets the current one at the end of the deployment.
+        if own.applications == Applications::default() && signer.state.pki.applications != Applications::default() {
+            let list = signer
+                .remote
+                .run(&Script::ReadFile(&authority_path(signer, APPLICATIONS_FILE)))?;
+            host.remote
+                .write_file(&authority_path(host, APPLICATIONS_FILE), &list, Readers::None)?;
         }
-        let revoked = signer.remote.send(Request::RevokeToken(&created.id));
-        joined.and(revoked.map(drop))
+
+        // The host has missed a replacement of the CA, whose reason may have been a leak of its keys.
+        let signs_with = signer.state.pki.authority.as_ref();
+        if !own.trusted.is_empty() && signs_with.is_some_and(|ca| !own.trusted.contains(ca)) {
+            let dir = CertDir::for_host(&host.spec().tls);
+            let keys = LeafRole::ALL.map(|role| dir.key_path(role).display().to_string());
+            self.run_script(&Script::Remove(&keys))?;
+        }
+
+        copy_authority(self.context, &read_authority(signer)?, host, Request::InitCa)?;
+        if host.state.member.is_some() {
+            self.run_script(&Script::StartSigner)?;
+        }
+        Ok(())
     }
+}
+
+pub(crate) fn read_authority(host: &Host) -> Result<SharedAuthority, CommandError> {
+    SharedAuthority::read_with(&CertDir::for_host(&host.spec().tls), |path: &Path| {
+        let text = host.remote.run(&Script::ReadFile(&path.to_string_lossy()))?;
+        Ok((!text.is_empty()).then_some(text))
+    })
+}
+
+/// Gives `host` the CA, and has it `issue` its certificates. It writes the files itself, so the host may run any release.
+pub(crate) fn copy_authority(
+    context: &Context<'_>,
+    authority: &SharedAuthority,
+    host: &Host,
+    issue: Request<'_>,
+) -> Result<(), CommandError> {
+    let remote = &host.remote;
+    let send = |request| {
+        send_until_unlocked(context, remote, request, &|_| {})?
+            .success()
+            .map(drop)
+    };
+
+    // Any other host has had no certificates since the rotation began.
+    let has_used_keys = host
+        .present
+        .as_ref()
+        .is_some_and(|spec| spec.tls.mode == TlsMode::ClusterCa);
+    for change in authority.changes(host.state.pki.rotation.as_ref()) {
+        match change {
+            AuthorityChange::Write(name, text) => {
+                remote.write_file(&authority_path(host, name), &text, Readers::None)?
+            }
+            AuthorityChange::Remove(names) => remove_authority_files(host, &names)?,
+            AuthorityChange::Trust(bundle) => {
+                remote.write_file(host.spec().tls.ca_file().as_str(), &bundle, Readers::Everyone)?;
+            }
+            AuthorityChange::Issue { new_keys } => {
+                if new_keys && has_used_keys {
+                    send(Request::ReplaceKeys)?;
+                }
+                send(issue)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the CA's key from a host that no longer serves, if this machine can give it back. Returns whether the key stays.
+pub(crate) fn delete_saved_ca(context: &Context<'_>, host: &Host) -> Result<bool, CommandError> {
+    let pki = &host.state.pki;
+    if pki.authority.is_none() {
+        return Ok(false);
+    }
+
+    // This machine has only one of the two keys of a rotation.
+    let is_saved = pki.rotation.is_none() && context.secrets.ca()?.map(|ca| ca.fingerprint()) == pki.authority;
+    if is_saved {
+        remove_authority_files(host, &signing_files())?;
+        host.remote.run(&Script::SyncFileSystem(host.spec().tls.dir.as_str()))?;
+    }
+    Ok(!is_saved)
+}
+
+fn remove_authority_files(host: &Host, names: &[&str]) -> Result<(), CommandError> {
+    let paths = Vec::from_iter(names.iter().map(|name| authority_path(host, name)));
+    host.remote.run(&Script::Remove(&paths)).map(drop)
 }
 
 fn authority_path(host: &Host, name: &str) -> String {
@@ -61,13 +131,18 @@ fn authority_path(host: &Host, name: &str) -> String {
 
 /// Writes a file beside the CA's key, for root only.
 pub(crate) fn write_authority_file(host: &Host, name: &str, text: &str) -> Result<(), CommandError> {
+    create_authority_dir(host)?;
+    host.remote.write_file(&authority_path(host, name), text, Readers::None)
+}
+
+fn create_authority_dir(host: &Host) -> Result<(), CommandError> {
     for (path, mode) in [
         (host.spec().tls.dir.as_str(), "0750"),
         (&authority_path(host, ""), "0700"),
     ] {
         host.remote.run(&Script::CreateDir { path, mode })?;
     }
-    host.remote.write_file(&authority_path(host, name), text, Readers::None)
+    Ok(())
 }
 
 pub(crate) fn read_authority_file(host: &Host, name: &str) -> Result<CertificateAuthority, CommandError> {
@@ -98,7 +173,7 @@ pub(crate) fn save_ca(context: &Context<'_>, host: &Host) -> Result<(), CommandE
     Ok(())
 }
 
-/// Runs `provision pki issue` with `flags` on the CA's host, and fetches the files of `roles`. The host keeps no key.
+/// Runs `provision pki issue` with `flags` on a host with the CA, and fetches the files of `roles`. The host keeps no key.
 pub(crate) fn sign(signer: &Remote, roles: &[LeafRole], flags: &[&str]) -> Result<Signed, CommandError> {
     let program = &signer.program();
     let text = signer.run(&Script::Issue { program, roles, flags })?;

@@ -33,7 +33,10 @@ pub(crate) fn describe(context: &Context<'_>, action: &Action<'_>, host: &Host) 
         }
         Action::InitCa if host.state.pki.authority.is_some() => ("pki", "issue certificates"),
         Action::InitCa => ("pki", "set up the CA, issue certificates"),
-        Action::GetCertificates(signer) => ("pki", &*format!("get certificates from {}", signer.name())),
+        Action::GetCertificates(signer) => (
+            "pki",
+            &*format!("copy the CA from {}, issue certificates", signer.name()),
+        ),
         Action::Bootstrap if host.state.member.is_some() => ("config", &*apply),
         Action::Bootstrap if host.state.has_data => ("start", "start the member"),
         Action::Bootstrap => ("start", "start as a first member, with its timers"),

@@ -39,7 +39,9 @@ pub(crate) fn set_clients(context: &Context<'_>, hosts: &[Host], plan: &AccessPl
     context.count_change();
     let wanted = serde_json::to_string(&plan.wanted).expect("it can be serialized");
     super::recorded(context, hosts, || {
-        plan.host.remote.send(Request::SetClients(&wanted))?.success().map(drop)
+        // The later hosts find the users in place, and only store the list.
+        let mut hosts = [&plan.host].into_iter().chain(&plan.outdated_signers);
+        hosts.try_for_each(|host| host.remote.send(Request::SetClients(&wanted))?.success().map(drop))
     })?;
     for change in &plan.changes {
         context.show(StepStatus::Changed, plan.host.name(), CLIENTS, change);

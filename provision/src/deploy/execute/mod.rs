@@ -8,7 +8,9 @@ mod finish;
 mod record;
 mod retirement;
 
-pub(crate) use certificates::{read_authority_file, save_ca, sign, write_authority_file};
+pub(crate) use certificates::{
+    copy_authority, delete_saved_ca, read_authority, read_authority_file, save_ca, sign, write_authority_file,
+};
 pub(crate) use credentials::Credentials;
 pub(crate) use describe::describe;
 pub(crate) use finish::{

@@ -27,9 +27,9 @@ pub(crate) fn retire(context: &Context<'_>, hosts: &[Host], name: &str, has_ca: 
         Err(error) => (
             StepStatus::Warning,
             format!(
-                "its keys are still on its host, and so are the CA's key and the bucket's credentials if that host had \
-                 them. Repeat --remove when the host is reachable, or destroy its disk. Otherwise replace those \
-                 credentials, and run {}. The cause: {error}",
+                "its host still has its keys, the CA's key and any credentials of the bucket. Repeat --remove when the \
+                 host is reachable. If its disk may be in other hands, replace those credentials, and run {}. The \
+                 cause: {error}",
                 shell_command!["provision", "pki", "rotate-ca", "--cluster", context.file_argument()]
             ),
         ),

@@ -23,7 +23,6 @@ use crate::config::{
 };
 use crate::exit_code::Exit;
 use crate::host::state::Sha256Hex;
-use crate::pki::SIGNER_PORT;
 
 /// The keys that are derived from `[[hosts]]`.
 pub(super) const DERIVED_KEYS: [&str; 6] = [
@@ -220,11 +219,6 @@ impl HostEntry {
         let own = first_url(&self.spec.listen.advertise_peer).map(|url| url.authority());
         let mut urls = listed.iter().flat_map(|url| url.parse::<HttpUrl>());
         urls.any(|url| Some(url.authority()) == own)
-    }
-
-    /// Where other hosts get their certificates if this one has the CA, as `HOST:PORT`.
-    pub(crate) fn signer_address(&self) -> String {
-        self.client_url().with_port(SIGNER_PORT).authority()
     }
 }
 

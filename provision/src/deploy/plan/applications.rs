@@ -1,6 +1,6 @@
 //! Plans the users, roles and renewals with which a running cluster matches `[[clients]]`.
 
-use super::invariants;
+use super::{invariants, select};
 use crate::applications::files::add_revocations;
 use crate::applications::{WantedClients, compare_access};
 use crate::client::access::AccessState;
@@ -22,6 +22,8 @@ pub(crate) struct AccessPlan<'a> {
     /// In words. The host determines them again.
     pub(crate) changes: Vec<String>,
     pub(crate) wanted: WantedClients,
+    /// The further hosts that need the list of applications.
+    pub(crate) outdated_signers: Vec<&'a Host>,
     pub(crate) losses: Vec<Loss>,
     /// Why the present users are unknown, if they are.
     pub(crate) listing_error: Option<String>,
@@ -49,7 +51,12 @@ fn plan_for<'a>(
         compare_access(&state, &wanted.access, &connecting).map_err(CommandError::with_progress_note)?;
 
     let mut changes: Vec<String> = user_changes.iter().map(ToString::to_string).collect();
-    if signer.is_some_and(|host| host.state.pki.applications != wanted.applications) {
+    let host = signer.unwrap_or(&hosts[0]);
+    let is_outdated = |host: &Host| signer.is_some() && host.state.pki.applications != wanted.applications;
+    let outdated_signers = select(hosts, |other| {
+        other != host && other.state.pki.authority.is_some() && is_outdated(other)
+    });
+    if is_outdated(host) || !outdated_signers.is_empty() {
         changes.push("update the list of clients that may renew".to_owned());
     }
 
@@ -67,9 +74,10 @@ fn plan_for<'a>(
         }
     }
     let plan = AccessPlan {
-        host: signer.unwrap_or(&hosts[0]),
+        host,
         changes,
         wanted,
+        outdated_signers,
         losses,
         listing_error,
     };
@@ -96,6 +104,7 @@ pub(crate) fn plan_for_recovery<'a>(file: &ClusterFile, hosts: &'a [Host], signe
             host: &hosts[0],
             changes: Vec::new(),
             wanted: wanted_clients(&file.clients, file, hosts, signer),
+            outdated_signers: Vec::new(),
             losses: Vec::new(),
             listing_error: Some(error.cause().to_string()),
         },
@@ -111,7 +120,7 @@ fn present_access(hosts: &[Host]) -> (AccessState, Option<String>) {
     }
 }
 
-/// Takes the revocations from the store, the signer, the history and this machine's files, because each may be lost.
+/// Takes the revocations from the store, the signers, the history and this machine's files, because each may be lost.
 pub(crate) fn wanted_clients(
     clients: &[ClientEntry],
     file: &ClusterFile,
@@ -122,6 +131,8 @@ pub(crate) fn wanted_clients(
     let mut recorded = signer
         .map(|host| host.state.pki.applications.clone())
         .unwrap_or_default();
+    let of_signers = hosts.iter().flat_map(|host| &host.state.pki.applications.revoked.0);
+    recorded.revoked.0.extend(of_signers.cloned());
     let files = SecretsDir::beside(&file.path).applications_path();
     add_revocations(&files, &mut recorded.revoked);
 

@@ -1,10 +1,10 @@
-//! Plans where the CA is, and how each host gets its certificates.
+//! Plans how each host gets the CA's key, with which it issues its own certificates.
 
 use provision_base::hint::with_hints;
 
-use super::{Action, CaIdentity, Intent, Plan, running_cluster, select};
+use super::{Action, CaIdentity, Intent, Plan, membership, running_cluster, select};
 use crate::command::guard::Consent;
-use crate::command::{Hint, shell_command};
+use crate::command::{Hint, ShellCommand, shell_command};
 use crate::config::{HttpUrl, Spec, TlsMode};
 use crate::deploy::observe::{Backups, ClusterMember, Host, HostState, NewestBackup};
 use crate::pki::{RecordedCa, Rotation, SIGNER_PORT};
@@ -20,7 +20,7 @@ pub(super) enum LostCa {
     Replace,
 }
 
-/// The host with the CA that all members trust. A host that has missed a replacement of the CA may have an earlier one.
+/// A host with the CA that all members trust. A host that has missed a replacement of the CA has an earlier one.
 pub(crate) fn signing_host(hosts: &[Host]) -> Option<&Host> {
     let mut members = select(hosts, |host| host.state.member.is_some());
     if members.is_empty() {
@@ -28,19 +28,47 @@ pub(crate) fn signing_host(hosts: &[Host]) -> Option<&Host> {
     }
 
     let trusts = |host: &Host, ca: &String| host.state.pki.trusted.contains(ca);
-    hosts.iter().find(|host| {
-        let is_current = |ca: &String| trusts(host, ca) && members.iter().all(|member| trusts(member, ca));
-        host.state.pki.authority.as_ref().is_some_and(is_current)
+    newest_holder(hosts, |host, ca| {
+        trusts(host, ca) && members.iter().all(|member| trusts(member, ca))
     })
 }
 
-/// The CAs that the hosts with data trust.
-fn cas_in_use(hosts: &[Host], intent: &Intent) -> Vec<String> {
-    hosts
-        .iter()
-        .filter(|host| intent.keeps_data(host))
-        .flat_map(|host| host.state.pki.trusted.clone())
-        .collect()
+/// Among the hosts whose CA `is_accepted`, the one that the others have to follow.
+fn newest_holder(hosts: &[Host], is_accepted: impl Fn(&Host, &String) -> bool) -> Option<&Host> {
+    let holders = select(hosts, |host| {
+        host.state
+            .pki
+            .authority
+            .as_ref()
+            .is_some_and(|ca| is_accepted(host, ca))
+    });
+    let stages = Vec::from_iter(holders.iter().filter_map(|host| host.state.pki.stage()));
+    let rank = |host: &&Host| {
+        let HostState { member, pki, .. } = &host.state;
+        let is_behind = pki
+            .stage()
+            .is_some_and(|own| stages.iter().any(|other| other.succeeds(&own)));
+        (
+            !is_behind,
+            member.is_some(),
+            pki.rotation.is_some(),
+            pki.authority_created,
+        )
+    };
+
+    // The first of equal hosts wins.
+    holders.into_iter().rev().max_by_key(rank)
+}
+
+/// The CAs that the serving members trust, or else the hosts with data. A host that is down may have missed a
+/// replacement of the CA, as after a return to an old snapshot of its disk.
+pub(super) fn cas_in_use(hosts: &[Host], intent: &Intent) -> Vec<String> {
+    let with_data = select(hosts, |host| {
+        intent.keeps_data(host) && !host.state.pki.trusted.is_empty()
+    });
+    let serving = select(with_data.iter().copied(), |host| host.state.member.is_some());
+    let deciding = if serving.is_empty() { with_data } else { serving };
+    Vec::from_iter(deciding.iter().flat_map(|host| host.state.pki.trusted.clone()))
 }
 
 /// The CA of the newest backup that records one, in the bucket or on a host.
@@ -133,7 +161,7 @@ pub(super) fn guard_restore(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent
     plan.lose(new_ca(&hosts[0]), text);
 }
 
-/// Gives the `wanted` hosts certificates that they can renew. The first of them gets the CA if no host has it.
+/// Gives the `wanted` hosts the CA's key and certificates. The first of them sets the CA up if no host has it.
 pub(super) fn provide<'a>(
     plan: &mut Plan<'a>,
     hosts: &'a [Host],
@@ -188,7 +216,10 @@ pub(super) fn provide<'a>(
     } else {
         "no host has the CA's key, so no certificate can be issued or renewed"
     };
-    let rotate = shell_command!["provision", "pki", "rotate-ca", "--cluster", intent.file];
+    let members = running_cluster(hosts).unwrap_or_default();
+    let mut lost = membership::surplus(hosts, members, intent);
+    lost.retain(|member| !member.is_serving);
+    let rotate = rotate_command(intent, &lost);
     let (text, hints) = if may_be_skipped {
         (problem, Vec::new())
     } else if is_being_replaced {
@@ -224,6 +255,12 @@ pub(super) fn provide<'a>(
     }
 }
 
+/// The command that replaces the CA, and first removes the members that could not take part.
+pub(super) fn rotate_command(intent: &Intent, lost: &[&ClusterMember]) -> ShellCommand {
+    let removals = lost.iter().flat_map(|member| Consent::Remove(member.label()).flag());
+    shell_command!["provision", "pki", "rotate-ca", "--cluster", intent.file].args(removals)
+}
+
 /// Whether a member's certificates are gone, so that its server cannot start. Only its settings can show that it never
 /// had any, and those may be gone too.
 pub(super) fn has_lost_certificates(host: &Host) -> bool {
@@ -246,8 +283,7 @@ fn is_unusable(host: &Host, trusted: &[String]) -> bool {
 
 /// Gives the `wanted` hosts certificates from one of the `trusted` CAs. If nobody has its key, it creates a CA.
 fn distribute<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], wanted: &[&'a Host], intent: &Intent, trusted: &[String]) {
-    let has_ca = |host: &Host| host.state.pki.authority.as_ref().is_some_and(|ca| trusted.contains(ca));
-    let holder = hosts.iter().find(|host| has_ca(host));
+    let holder = newest_holder(hosts, |_, ca| trusted.contains(ca));
     let signer = holder.unwrap_or(wanted[0]);
 
     // A host cannot join a CA while it has the files of another one.
@@ -266,35 +302,15 @@ fn distribute<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], wanted: &[&'a Host], i
         plan.together(Action::InitCa, &[signer]);
     }
 
-    // A new signer knows no host, so even those with valid certificates join it.
-    let can_renew = |host: &Host| has_ca(host) || (holder.is_some() && has_joined(host, signer));
-    let needs_certificates = |host: &Host| is_unusable(host, trusted) || !can_renew(host);
-    let joining = select(wanted.iter().copied(), |host| {
-        host != signer && needs_certificates(host)
+    let has_key = |host: &Host| holder.is_some_and(|holder| host.state.pki.has_authority_of(&holder.state.pki));
+    let lacking = select(wanted.iter().copied(), |host| {
+        host != signer && (is_unusable(host, trusted) || !has_key(host))
     });
-    if !joining.is_empty() && !has_signing_unit(signer) {
-        plan.together(Action::Apply { now: false }, &[signer]);
-    }
-    plan.one_by_one(&Action::GetCertificates(signer), &joining);
+    plan.one_by_one(&Action::GetCertificates(signer), &lacking);
     plan.signer = Some(signer);
 }
 
-/// Whether `host` renews at `signer`, and that host knows its certificate.
-fn has_joined(host: &Host, signer: &Host) -> bool {
-    let own = &host.state.pki;
-    let is_known = own
-        .peer
-        .as_ref()
-        .is_some_and(|peer| signer.state.pki.renewable.contains(peer));
-    is_known && own.signer == Some(signer.entry().signer_address())
-}
-
-fn has_signing_unit(host: &Host) -> bool {
-    let present = host.present.as_ref();
-    host.state.has_data && present.is_some_and(|spec| spec.tls.mode == TlsMode::ClusterCa)
-}
-
-/// Refuses to remove the member whose host has the only copy of the CA.
+/// Refuses to remove the member whose host has the only copy of the CA, as in a cluster of release 0.5.0.
 pub(super) fn keep_only_copy(plan: &mut Plan<'_>, hosts: &[Host], leaving: &[&ClusterMember]) {
     if plan.signer.is_some() {
         return;
@@ -308,8 +324,8 @@ pub(super) fn keep_only_copy(plan: &mut Plan<'_>, hosts: &[Host], leaving: &[&Cl
     let has_ca = |member: &ClusterMember| member.client_urls.iter().flat_map(|url| url.parse()).any(is_signer);
     if let Some(member) = leaving.iter().find(|member| has_ca(member)) {
         plan.refusals.push(format!(
-            "{}: its host has the only copy of the CA; first copy /etc/holdfast/pki/authority/ca.key to a host that \
-             stays",
+            "{}: its host has the only copy of the CA; keep it in the file for one more deployment, which gives the \
+             key to the others",
             member.label()
         ));
     }

@@ -52,7 +52,10 @@ pub(super) fn assert_preparation(plan: &Plan<'_>, hosts: &[Host], intent: &Inten
     assert_nothing_is_discarded_without_consent(plan, hosts, intent);
 
     for Step { action, .. } in &plan.steps {
-        let sets_up_host = matches!(action, Action::Check | Action::Install | Action::InstallSecrets);
+        let sets_up_host = matches!(
+            action,
+            Action::Check | Action::Install | Action::InstallSecrets | Action::Apply { .. }
+        );
         assert!(
             sets_up_host || provides_certificates(action),
             "a preparation has the step {action:?}"
@@ -92,6 +95,9 @@ fn assert_rotation_steps(steps: &[Step<'_>], hosts: &[Host], intent: &Intent) {
     for Step { action, .. } in steps {
         if let Action::RemoveLost(name) = action {
             assert_is_lost(name, hosts, intent);
+        } else if let Action::Remove(name) = action {
+            let is_allowed = intent.removed().any(|allowed| allowed == name);
+            assert!(is_allowed, "{name} is removed without consent");
         } else {
             assert!(provides_certificates(action), "a rotation has the step {action:?}");
         }
@@ -128,7 +134,9 @@ pub(super) fn assert_access(plan: &AccessPlan<'_>, changes: &[AccessChange]) {
 fn assert_nothing_is_discarded_without_consent(plan: &Plan<'_>, hosts: &[Host], intent: &Intent) {
     let Plan { steps, losses, .. } = plan;
     let asks_for_new_ca = losses.iter().any(|loss| matches!(loss.consent, Consent::NewCa(_)));
-    let trusts_ca_in_use = |host: &&Host| intent.keeps_data(host) && !host.state.pki.trusted.is_empty();
+    let in_use = super::certificates::cas_in_use(hosts, intent);
+    let trusts_ca_in_use =
+        |host: &&Host| intent.keeps_data(host) && host.state.pki.trusted.iter().any(|ca| in_use.contains(ca));
     let has_lost_ca = hosts.iter().any(super::certificates::has_lost_certificates);
     let restores_ca = steps.iter().any(|step| step.action == Action::RestoreCa);
     let creates_ca = |host: &&Host| host.state.pki.authority.is_none() && !restores_ca;
@@ -228,11 +236,7 @@ fn assert_no_cluster_is_created_over_data(plan: &Plan<'_>, hosts: &[Host], inten
 fn provides_certificates(action: &Action<'_>) -> bool {
     matches!(
         action,
-        Action::DiscardCertificates
-            | Action::RestoreCa
-            | Action::InitCa
-            | Action::GetCertificates(_)
-            | Action::Apply { .. }
+        Action::DiscardCertificates | Action::RestoreCa | Action::InitCa | Action::GetCertificates(_)
     )
 }
 

@@ -59,12 +59,10 @@ pub(super) fn prepare_restore<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], intent
     let (running, stopped): (Vec<_>, Vec<_>) = hosts.iter().partition(|host| host.state.running_version.is_some());
     Planner { plan, hosts, intent }.prepare(&stopped, &running, LostCa::Replace);
 
-    // A restore reads the host's settings. The host of the CA may already get them with the steps above.
+    // A restore reads the host's settings.
     // Applying enables the server. An interrupted restore has disabled it, so that old members form no second cluster.
     let is_member = |host: &Host| host.state.has_data && host.state.record.is_some();
-    let unconfigured = select(stopped, |host| {
-        host.needs_apply && !plan.applies_to(host) && !is_member(host)
-    });
+    let unconfigured = select(stopped, |host| host.needs_apply && !is_member(host));
     plan.together(Action::Apply { now: true }, &unconfigured);
 }
 
@@ -281,7 +279,7 @@ impl<'a> Planner<'a, '_> {
             self.plan.notes.push(note);
         }
 
-        // The host of a new CA gets its settings before its turn, and an earlier release may be unable to read them.
+        // An earlier release may be unable to read the settings that secure its member.
         let gains_tls =
             |host: &&Host| host.spec().tls.is_on() && host.present.as_ref().is_some_and(|spec| !spec.tls.is_on());
         let is_being_secured = securing::is_under_way(hosts) || serving.iter().any(gains_tls);
@@ -397,12 +395,10 @@ impl<'a> Planner<'a, '_> {
 
             let is_recorded = host.state.stage() == Some(Stage::Member);
             let gets_package = host.needs_install && !is_full;
-            // The host of a new CA gets its settings before the others get their certificates.
-            let needs_apply = host.needs_apply && !self.plan.applies_to(host);
             if !is_recorded && !is_full {
                 // Unlike `apply`, this records the membership, which keeps the server from starting without its data.
                 self.plan.together(Action::Bootstrap, &[host]);
-            } else if needs_apply || gets_package {
+            } else if host.needs_apply || gets_package {
                 // A package replaces the alert rules with those for the default settings.
                 self.plan.together(Action::Apply { now: is_full }, &[host]);
             }

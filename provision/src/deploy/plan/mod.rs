@@ -86,7 +86,7 @@ pub(crate) enum Action<'a> {
     RestoreCa,
     /// Create the CA unless the host has it, and the host's own certificates.
     InitCa,
-    /// Get certificates from this host.
+    /// Copy the CA from this host, and issue the host's own certificates with it.
     GetCertificates(&'a Host),
     /// Create the cluster, or start a member that has data.
     Bootstrap,
@@ -120,7 +120,7 @@ pub(crate) struct Plan<'a> {
     pub(crate) is_partial: bool,
     /// The hosts that restart once more after these steps, in the second round of securing the cluster.
     pub(crate) second_round: Vec<&'a Host>,
-    /// The host that has, or gets, the CA.
+    /// The host from which the others get the CA.
     pub(crate) signer: Option<&'a Host>,
     pub(crate) notes: Vec<String>,
     /// What the steps take away. Each loss needs the operator's consent.
@@ -287,11 +287,6 @@ impl<'a> Plan<'a> {
         for host in hosts {
             self.together(action.clone(), &[host]);
         }
-    }
-
-    fn applies_to(&self, host: &Host) -> bool {
-        let applies = |step: &Step<'_>| matches!(step.action, Action::Apply { .. }) && step.hosts.contains(&host);
-        self.steps.iter().any(applies)
     }
 
     fn refuse(&mut self, host: &Host, problem: &str) {

@@ -54,8 +54,6 @@ struct Machine {
     authority: Option<Ca>,
     /// The CA of its certificates.
     issuer: Option<Ca>,
-    /// The host at which it renews.
-    signer: Option<usize>,
     rotation: Option<Rotation>,
     recovery: Option<RecoveryRecord>,
 }
@@ -94,6 +92,7 @@ enum Event {
     ShareSecrets(usize),
     Reinstall(usize),
     LoseAllHosts,
+    DeleteCaKeys,
     Stop(usize),
     Damage(usize),
     /// The application gets the files that were issued last.
@@ -217,14 +216,10 @@ impl World {
 
     fn inventory(&self, index: usize) -> PkiInventory {
         let machine = &self.machines[index];
-        let joined = (0..HOSTS.len()).filter(|other| self.machines[*other].signer == Some(index));
         PkiInventory {
             trusted: machine.trusted.iter().map(Ca::to_string).collect(),
             authority: machine.authority.map(|ca| ca.to_string()),
             authority_created: machine.authority,
-            renewable: joined.map(|other| HOSTS[other].to_owned()).collect(),
-            peer: Some(HOSTS[index].to_owned()),
-            signer: machine.signer.map(|signer| self.remotes[signer].entry.signer_address()),
             is_incomplete: machine.issuer.is_none(),
             rotation: machine.rotation.clone(),
             ..PkiInventory::default()
@@ -341,7 +336,7 @@ impl World {
         match action {
             Action::DiscardCertificates => {
                 machine.trusted.clear();
-                (machine.authority, machine.issuer, machine.signer, machine.rotation) = (None, None, None, None);
+                (machine.authority, machine.issuer, machine.rotation) = (None, None, None);
             }
             Action::RestoreCa => machine.authority = operator.ca,
             Action::InitCa => {
@@ -355,14 +350,15 @@ impl World {
                 operator.ca = Some(ca);
             }
             Action::GetCertificates(signer) => {
-                let signer = position(signer.name());
-                let Machine { trusted, authority, .. } = self.machines[signer].clone();
-                let (machine, ca) = (&mut self.machines[index], authority.expect("a signer has a CA"));
-                assert!(
-                    machine.trusted.is_empty() || machine.trusted.contains(&ca),
-                    "pki join would fail"
-                );
-                (machine.trusted, machine.issuer, machine.signer) = (trusted, authority, Some(signer));
+                let source = self.machines[position(signer.name())].clone();
+                let machine = &mut self.machines[index];
+                machine.authority = Some(source.authority.expect("a signer has a CA"));
+                machine.issuer = machine
+                    .issuer
+                    .filter(|ca| source.trusted.contains(ca))
+                    .or(source.authority);
+                machine.trusted = source.trusted;
+                machine.rotation = source.rotation.and_then(Rotation::for_followers);
             }
             Action::Bootstrap => machine.is_running = !machine.is_damaged,
             Action::RemoveLost(name) => {
@@ -404,6 +400,12 @@ impl World {
                 self.execute(&plan.steps)?;
                 continue;
             }
+
+            let has_key = |machine: &Machine| machine.authority.is_some();
+            assert!(
+                plan.signer.is_none() || self.machines.iter().all(has_key),
+                "a member lacks the key"
+            );
 
             // The hosts match the file, so the steps that need all members follow.
             self.require_consent(&applications::plan(file, &hosts, plan.signer).map_err(stop)?.losses)?;
@@ -547,8 +549,8 @@ impl World {
                     for member in rotation::members(&hosts) {
                         let machine = &mut self.machines[position(member.name())];
                         (machine.trusted, machine.issuer) = (vec![new], Some(new));
+                        (machine.authority, machine.rotation) = (Some(new), None);
                     }
-                    (self.machines[signer].authority, self.machines[signer].rotation) = (Some(new), None);
                     (self.operators[self.operator].ca, is_done) = (Some(new), true);
                 }
             }
@@ -558,7 +560,6 @@ impl World {
 
     fn start_rotation(&mut self, signer: usize) {
         let new = self.tick();
-        self.machines.iter_mut().for_each(|machine| machine.signer = None);
         let machine = &mut self.machines[signer];
         let old = machine.authority.filter(|ca| machine.trusted.contains(ca));
         if old.is_some() {
@@ -597,12 +598,11 @@ impl World {
                     ..self.operators[from]
                 };
             }
-            Event::Reinstall(host) => {
-                self.machines[host] = Machine::default();
-                // Its successor knows none of the hosts that have joined it.
-                self.machines
-                    .iter_mut()
-                    .for_each(|machine| machine.signer = machine.signer.filter(|signer| *signer != host));
+            Event::Reinstall(host) => self.machines[host] = Machine::default(),
+            Event::DeleteCaKeys => {
+                for machine in &mut self.machines {
+                    (machine.authority, machine.rotation) = (None, None);
+                }
             }
             Event::LoseAllHosts => self.machines = Default::default(),
             Event::Stop(host) => self.machines[host].is_running = false,
@@ -721,7 +721,7 @@ fn event() -> impl Strategy<Value = Event> {
         1 => (0..JOB).prop_map(Event::LoseSecrets),
         1 => (0..JOB).prop_map(Event::ShareSecrets),
         2 => host.clone().prop_map(Event::Reinstall),
-        1 => Just(Event::LoseAllHosts),
+        1 => prop_oneof![Just(Event::LoseAllHosts), Just(Event::DeleteCaKeys)],
         1 => host.clone().prop_map(Event::Stop),
         1 => host.prop_map(Event::Damage),
         4 => (0..APPLICATIONS.len()).prop_map(Event::CopyFiles),

@@ -1,6 +1,7 @@
 //! Plans the next step in the replacement of the CA and of every key.
 //!
-//! The state is the signing host's record of the rotation, so any operator resumes it. No setting is applied, so one
+//! Every member gets the record of the rotation, so any operator resumes it, also after the loss of a host.
+//! No setting is applied, so one
 //! that was changed by hand does not delay the response to a leak.
 //!
 //! With the old key, the members get certificates for their new keys first, and the clients switch while the old CA
@@ -85,7 +86,7 @@ fn choose_next<'a>(hosts: &'a [Host], intent: &Intent, has_installed_key: bool) 
         }
     }
 
-    // The members get their new certificates from the signing host, so each must be able to renew there.
+    // Each member signs its own certificates, so each must have what the most advanced one has.
     let mut plan = Plan::default();
     certificates::provide(&mut plan, hosts, &serving, intent, LostCa::Rotate);
     let Some(signer) = plan.signer else {
@@ -155,14 +156,32 @@ fn remove_lost_members<'a>(
         plan.advise(Hint::run("first run", intent.deploy_command()));
     }
 
-    for member in membership::surplus(hosts, members, intent) {
-        let text = "this member is not in the file, so it would not get the new CA";
-        plan.refusals.push(format!("{}: {text}", member.label()));
-        plan.advise(Hint::run("add its host, or first run", intent.deploy_command()));
+    let surplus = membership::surplus(hosts, members, intent);
+    let lost = Vec::from_iter(surplus.iter().copied().filter(|member| !member.is_serving));
+    for member in &surplus {
+        let name = member.label();
+        if !member.is_serving && intent.removed().any(|allowed| allowed == name) {
+            plan.together(Action::Remove(name), &serving[..1]);
+            continue;
+        }
+        plan.refusals.push(format!(
+            "{name}: this member is not in the file, so it would not get the new CA"
+        ));
+        plan.advise(if member.is_serving {
+            Hint::text("add its host to the file; it can be removed afterwards")
+        } else {
+            Hint::run(
+                "add its host, or if that is lost",
+                certificates::rotate_command(intent, &lost),
+            )
+        });
     }
 
     // A member that is down but has its data may return, so it is not removed.
-    for member in members {
+    for member in members
+        .iter()
+        .filter(|member| surplus.iter().all(|other| other.id != member.id))
+    {
         let host = hosts.iter().find(|host| host.name() == member.name);
         let is_lost = intent.absent.contains(&member.name) || host.is_some_and(|host| !host.state.has_data);
         let lacks_leader = host.is_some_and(|host| host.state.member.is_none());

@@ -124,19 +124,6 @@ pub(super) fn complete<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], intent: &Inte
         plan.advise(Hint::run("see", intent.status_command()));
     }
 
-    // A member that is down starts only with certificates, and the host of a new CA signs only after its restart.
-    let restarts_signer_first = plan.signer.is_some_and(|signer| {
-        let lacks_tls = signer.present.as_ref().is_some_and(|spec| !spec.tls.is_on());
-        lacks_tls && signer.state.member.is_some()
-    });
-    if restarts_signer_first && let Some(why) = ClusterMember::why_none_can_restart(members) {
-        plan.refuse_cluster(&format!("securing the cluster begins with a restart, but {why}"));
-        plan.advise(Hint::run("first run", intent.recover_command()));
-    } else if restarts_signer_first && members.len() == 2 && hosts.len() > 2 {
-        plan.refuse_cluster("securing the cluster begins with a restart, which would cost two members their quorum");
-        plan.advise(Hint::text("first add the third host with the present settings"));
-    }
-
     let in_first_round = select(hosts, |host| host.round == Some(Round::First));
     if plan.steps.is_empty() && plan.refusals.is_empty() {
         plan.refuse_cluster("securing the cluster continues only when all members are healthy");

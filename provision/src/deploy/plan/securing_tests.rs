@@ -112,7 +112,6 @@ impl World {
         }
 
         let mut hosts = cluster(&FILE, &members, &empty);
-        let signer = self.machines.iter().position(|machine| machine.has_ca);
         for (index, (host, machine)) in hosts.iter_mut().zip(self.machines).enumerate() {
             host.present = machine.applied.map(|stage| stage.spec(index));
             host.is_apply_unfinished = machine.is_apply_unfinished;
@@ -121,9 +120,6 @@ impl World {
                 trusted: Vec::from_iter(machine.has_certificates.then(|| "ca".to_owned())),
                 authority: machine.has_ca.then(|| "ca".to_owned()),
                 is_incomplete: !machine.has_certificates,
-                peer: machine.has_certificates.then(|| NAMES[index].to_owned()),
-                renewable: NAMES.map(str::to_owned).into(),
-                signer: signer.map(|signer| FILE.hosts[signer].signer_address()),
                 ..PkiInventory::default()
             };
         }
@@ -181,7 +177,10 @@ impl World {
                 let machine = &mut self.machines[index];
                 (machine.has_ca, machine.has_certificates, self.has_saved_ca) = (true, true, true);
             }
-            Action::GetCertificates(_) => self.machines[index].has_certificates = true,
+            Action::GetCertificates(_) => {
+                let machine = &mut self.machines[index];
+                (machine.has_ca, machine.has_certificates) = (true, true);
+            }
             Action::RemoveLost(name) => self.listed[position(name)] = None,
             Action::Apply { now: false } => self.apply(index, stage)?,
             Action::Bootstrap | Action::Join | Action::Replace => self.start(index, stage),
@@ -306,7 +305,7 @@ fn plan_has_both_rounds_and_needs_consent() {
     let hosts = World::new().observe();
     assert_eq!(
         outcome(&hosts, &consenting()),
-        "InitCa(b) Apply(b) From-b(c) From-b(a) Apply(c) Apply(a)"
+        "InitCa(b) From-b(c) From-b(a) Apply(b) Apply(c) Apply(a)"
     );
     let plan = deployment(&hosts, &consenting()).expect("a plan");
     assert_eq!(plan.second_round, [&hosts[1], &hosts[2], &hosts[0]]);

@@ -66,7 +66,7 @@ pub(super) fn fresh(remote: Arc<Remote>) -> Host {
     }
 }
 
-/// The hosts of `file` in a cluster of `members`, whose first member leads and has the CA. Members in capitals are
+/// The hosts of `file` in a cluster of `members`, whose first member leads. Members in capitals are
 /// down. The hosts in `empty` are fresh.
 pub(super) fn cluster(file: &ClusterFile, members: &str, empty: &str) -> Vec<Host> {
     let member = |letter: char| {
@@ -108,9 +108,7 @@ pub(super) fn cluster(file: &ClusterFile, members: &str, empty: &str) -> Vec<Hos
             }),
             pki: PkiInventory {
                 trusted: vec![CA.to_owned()],
-                authority: is_first.then(|| CA.to_owned()),
-                renewable: members.iter().map(|member| member.name.clone()).collect(),
-                peer: Some(name),
+                authority: Some(CA.to_owned()),
                 signer: Some(format!("{}.test:2382", members[0].name)),
                 ..PkiInventory::default()
             },
@@ -350,7 +348,7 @@ fn rotation_waits_for_clients_of_the_old_ca() {
 fn fresh_hosts_are_checked_before_any_change() {
     check(
         &cluster(&file("abc"), "", ""),
-        "Check(abc) Install(abc) InitCa(a) Apply(a) From-a(b) From-a(c) Bootstrap(abc)",
+        "Check(abc) Install(abc) InitCa(a) From-a(b) From-a(c) Bootstrap(abc)",
     );
 }
 
@@ -415,10 +413,60 @@ fn removal_needs_flag_and_healthy_member_leaves_after_its_successor_joined() {
     );
 }
 
+fn without_ca_key(mut hosts: Vec<Host>, names: &str) -> Vec<Host> {
+    for host in hosts.iter_mut().filter(|host| names.contains(host.name())) {
+        host.state.pki.authority = None;
+    }
+    hosts
+}
+
+#[test]
+fn every_member_gets_the_key_of_the_ca() {
+    check(
+        &without_ca_key(cluster(&file("abc"), "abc", ""), "ac"),
+        "From-b(a) From-b(c)",
+    );
+    check(
+        &cluster(&file("abc"), "Abc", "a"),
+        "Check(a) Install(a) From-b(a) RemoveLost-a(b) Replace(a)",
+    );
+}
+
+#[test]
+fn host_that_has_missed_a_rotation_does_not_spread_the_old_ca() {
+    let mut hosts = cluster(&file("abc"), "Abc", "");
+    hosts[0].state.pki.authority = Some("old".to_owned());
+    hosts[0].state.pki.trusted = vec!["old".to_owned()];
+    check(&hosts, "DiscardCertificates(a) From-b(a) Bootstrap(a)");
+}
+
+#[test]
+fn advice_for_a_key_that_is_gone_removes_the_lost_member() {
+    let hosts = without_ca_key(cluster(&file("bcd"), "Abc", ""), "bc");
+    let intent = Intent {
+        file: "c.toml".to_owned(),
+        consents: removals("a"),
+        ..Intent::default()
+    };
+    let command = "rotate-ca --cluster c.toml --remove a";
+    check_refused(&hosts, &intent, command);
+
+    let next = rotation::next(&hosts, &intent, false).expect("a step");
+    let removal = Action::Remove("a".to_owned());
+    assert!(matches!(next, rotation::Next::Execute(steps) if steps[0].action == removal));
+
+    let unasked = Intent {
+        consents: Vec::new(),
+        ..intent
+    };
+    let refusal = rotation::next(&hosts, &unasked, false).expect_err("refused");
+    assert!(refusal.to_string().contains(command), "{refusal}");
+}
+
 #[test]
 fn lost_ca_is_restored_on_a_member_from_matching_copy_only() {
     let file = file("abc");
-    let hosts = cluster(&file, "Abc", "a");
+    let hosts = without_ca_key(cluster(&file, "Abc", "a"), "bc");
     let with_copy = |ca: &str| Intent {
         saved_ca: Some(saved(ca)),
         ..Intent::default()
@@ -487,10 +535,7 @@ fn deleted_ca_needs_no_backup_to_be_put_back_or_missed() {
         saved_ca: Some(saved(CA)),
         ..Intent::default()
     };
-    assert_eq!(
-        outcome(&hosts, &intent),
-        "RestoreCa(a) InitCa(a) Apply(a) From-a(b) From-a(c)"
-    );
+    assert_eq!(outcome(&hosts, &intent), "RestoreCa(a) InitCa(a) From-a(b) From-a(c)");
 }
 
 #[test]
@@ -684,7 +729,8 @@ fn host_with_the_only_copy_of_the_ca_is_not_removed() {
         consents: removals("a"),
         ..Intent::default()
     };
-    check_refused(&cluster(&file, "abcd", ""), &intent, "a: its host has the only copy");
+    let hosts = without_ca_key(cluster(&file, "abcd", ""), "bcd");
+    check_refused(&hosts, &intent, "a: its host has the only copy");
 }
 
 #[test]

@@ -7,9 +7,6 @@ use std::fmt;
 use super::ssh::Input;
 use crate::config::TimeSpan;
 
-/// A token is revoked after its use; this limits it if the run is interrupted.
-const TOKEN_TTL: &str = "10m";
-
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Request<'a> {
     Inspect,
@@ -56,15 +53,6 @@ pub(crate) enum Request<'a> {
     /// With the wanted clients as JSON.
     SetClients(&'a str),
     InitCa,
-    CreateToken {
-        names: &'a [String],
-    },
-    RevokeToken(&'a str),
-    GetCertificates {
-        /// `TOKEN@HOST:PORT`
-        invitation: &'a str,
-        has_new_keys: bool,
-    },
     RenewCertificates,
     ReplaceKeys,
     StartRotation,
@@ -116,7 +104,7 @@ impl<'a> Request<'a> {
 
     pub(super) fn input(self) -> Input<'a> {
         match self {
-            Request::SetClients(text) | Request::GetCertificates { invitation: text, .. } => Input::Text(text),
+            Request::SetClients(text) => Input::Text(text),
             _ => Input::None,
         }
     }
@@ -170,11 +158,6 @@ impl<'a> Request<'a> {
             Request::UseInstalledServer => Line::new("upgrade"),
             Request::SetClients(_) => Line::new("set-clients"),
             Request::InitCa => Line::new("pki init"),
-            Request::CreateToken { names } => Line::new("token create")
-                .values("--ttl", [TOKEN_TTL])
-                .values("--allow", names),
-            Request::RevokeToken(id) => Line::new("token revoke").word(id),
-            Request::GetCertificates { has_new_keys, .. } => Line::new("pki join -").switch("--new-keys", has_new_keys),
             Request::RenewCertificates => Line::new("pki renew"),
             Request::ReplaceKeys => Line::new("pki renew --new-keys"),
             Request::StartRotation => Line::new("pki rotate-ca --start-with-new-keys"),

@@ -97,6 +97,7 @@ pub(crate) enum Script<'a> {
     StopMember,
     DisableUnits,
     RestartArchiver,
+    StartSigner,
     RunBackupUnit,
     RetryBackupUnit,
     /// Starts the stopped member with `url` as its only client listener, and waits for its quorum. The member stops when
@@ -154,6 +155,7 @@ impl<'a> Script<'a> {
             Script::StopMember => Call::script(UNITS, ["stop-member"]),
             Script::DisableUnits => Call::script(UNITS, ["disable-all"]),
             Script::RestartArchiver => Call::script(UNITS, ["restart-archiver"]),
+            Script::StartSigner => Call::script(UNITS, ["start-signer"]),
             Script::RunBackupUnit => Call::program(["systemctl", "start", "holdfast-backup.service"]),
             Script::RetryBackupUnit => Call::program(first_backup::retry_command().iter().map(String::as_str)),
             Script::StartFencedMember { url, seconds } => {

@@ -3,7 +3,7 @@
 use crate::client::net::Reason;
 use crate::command::guard::Consent;
 use crate::command::{Hint, shell_command};
-use crate::config::{HttpUrl, exposure};
+use crate::config::{HttpUrl, exposure, quorum};
 use crate::diagnosis::observation::{Certificate, Observed, Renewal, Validity};
 use crate::diagnosis::{Finding, Member, Observation, Remedy, Situation, State};
 use crate::pki::LostCa;
@@ -65,6 +65,8 @@ impl Situation {
             findings.push(finding(State::Degraded, cause, effect, remedy_for_lost_ca(lost)));
         }
 
+        findings.extend(self.missing_ca_key(member, observation));
+
         // The signing host may be the one that is down.
         if let Some(Err(error)) = &observation.extended.signer
             && observation.lost_ca.is_none()
@@ -117,6 +119,34 @@ impl Situation {
             ));
         }
         findings
+    }
+
+    /// It is a failure if the hosts that lack the key could serve without the others.
+    fn missing_ca_key(&self, member: &Member, observation: &Observation) -> Option<Finding> {
+        let lacks_key = |host: &Observation| host.certificates.iter().any(|file| file.renewal == Renewal::Signer);
+        if !lacks_key(observation) || observation.lost_ca.is_some() {
+            return None;
+        }
+
+        let lacking = self.observations().filter(|host| lacks_key(host)).count();
+        let (state, effect) = if lacking >= self.members.len() {
+            (State::Degraded, "no certificate can be issued or renewed")
+        } else if lacking >= quorum(self.members.len()) {
+            (State::Degraded, "the loss of a minority of the hosts would take the CA")
+        } else {
+            (State::Notice, "the CA depends on the other hosts")
+        };
+        let remedy = match &self.file {
+            Some(file) => Remedy::run(shell_command!["provision", "deploy", file]),
+            None => Remedy::run(shell_command!["provision", "pki", "renew"]).on(&[member]),
+        };
+        Some(Finding::on(
+            &member.name,
+            state,
+            "a member lacks the CA's key",
+            effect,
+            remedy,
+        ))
     }
 
     /// The cause, the effect and the remedy for a client's certificate that needs attention.
@@ -221,7 +251,7 @@ impl Situation {
         }
     }
 
-    /// A deployment brings certificates to a host over SSH, and repairs the signing host.
+    /// A deployment brings certificates to a host over SSH, and the CA's key.
     fn reissue(&self) -> Remedy {
         if let Some(file) = &self.file {
             return Remedy::run(shell_command!["provision", "deploy", file]);

@@ -116,6 +116,9 @@ fn remove_other(
     MembershipClient::connect(&contact.via)?.remove(old.id)?;
     report_step(output, &remove, None);
     output.result(Removal::of(old.id));
+    if spec.tls.mode == crate::config::TlsMode::ClusterCa {
+        output.line("Its disk has the CA's key. If that may be in other hands, later run: provision pki rotate-ca");
+    }
     output.line(&next);
     Ok(Exit::Done)
 }

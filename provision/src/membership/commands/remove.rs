@@ -100,7 +100,7 @@ pub(crate) fn run(
         "Its data stays on its host. Next, on that host: systemctl disable holdfast.service; or to add it again: provision replace {name}"
     ));
     if spec.tls.mode == TlsMode::ClusterCa {
-        output.line(&format!("Its keys in {} work until their certificates expire, or until provision pki rotate-ca. If the CA is there, move it to a member.", spec.tls.dir));
+        output.line(&format!("Its host deletes the CA's key at its next provision pki renew. Its other keys in {} work until their certificates expire. If its disk may be in other hands: provision pki rotate-ca", spec.tls.dir));
     }
     // This command leaves the host set up, so that `replace` can add it again.
     let secrets = spec.backup.remote.iter().flat_map(Remote::secrets);

@@ -28,7 +28,7 @@ pub(crate) struct IssueArguments {
     /// How long the certificates are valid; the default is tls.validity
     #[arg(long, value_name = "TIME")]
     validity: Option<TimeSpan>,
-    /// Have the CA's host in this file sign over ssh, and write the directory on this machine
+    /// Have a host in this file sign over ssh, and write the directory on this machine
     #[arg(long, value_name = "FILE")]
     pub(crate) cluster: Option<PathBuf>,
     /// Use the new CA of a rotation in progress

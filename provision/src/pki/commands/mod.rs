@@ -8,6 +8,7 @@ mod renew;
 mod renew_client;
 pub(crate) mod rotate;
 mod serve;
+pub(crate) mod sharing;
 mod status;
 pub(crate) mod token;
 
@@ -33,7 +34,7 @@ pub(crate) enum PkiCommand {
     Renew(WithCluster<renew::RenewArguments>),
     /// On an application's host: renew its certificate if that is due, or install a timer that does
     RenewClient(renew_client::RenewClientArguments),
-    /// Sign certificates for hosts that join with a token or have joined; exits when there are none
+    /// Sign certificates for new hosts and applications, and share the CA with members; exits when there are none
     Serve(serve::ServeArguments),
     /// Get this host's certificates from the host that signs: TOKEN@HOST:PORT
     Join(join::JoinArguments),

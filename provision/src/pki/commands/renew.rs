@@ -6,6 +6,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::common::{PHASE, show_issued};
+use super::sharing;
 use crate::client::contact::own_peer;
 use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
@@ -35,11 +36,17 @@ pub(super) fn run(
     arguments: &RenewArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let _lock = lock_host(global)?;
     let cert_dir = CertDir::for_host(&spec.tls);
     if let Some(dir) = &spec.tls.kubeadm_dir {
+        let _lock = lock_host(global)?;
         return renew_kubeadm(dir.as_path(), &cert_dir, spec, arguments, output);
     }
+
+    // A damaged record must not let the certificates expire, so its error waits for the renewal.
+    let shares = sharing::fetch(&cert_dir, spec);
+    let _lock = lock_host(global)?;
+    let shared = shares.and_then(|shares| sharing::adopt(&cert_dir, spec, &shares, output));
+
     let (host, now) = (pki::host_name(), clock::unix_seconds());
     let made = match (arguments.new_keys, arguments.all) {
         (true, _) => pki::renew_all(&cert_dir, spec, &host, now, KeyPolicy::Regenerate),
@@ -52,6 +59,7 @@ pub(super) fn run(
     let made = made?;
     confirmed.transpose()?;
     show_issued(&made, output);
+    shared?;
     output.result(RenewedCertificates { made: made.len() });
     if made.is_empty() {
         output.line("No certificate is due.");

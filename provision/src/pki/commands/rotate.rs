@@ -7,6 +7,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::common::PHASE;
+use super::sharing;
 use crate::client::{MemberAddress, MemberClient, acquire_lock_unless_full};
 use crate::clock;
 use crate::command::CommandError;
@@ -36,7 +37,10 @@ pub(crate) struct RotateArguments {
     /// With --cluster: finish although this client still uses the old CA; can be repeated
     #[arg(long, value_name = "revoke:CLIENT", requires = "cluster")]
     pub(crate) allow: Vec<Consent>,
-    /// Only start a rotation for which all hosts must join again; --cluster runs this
+    /// With --cluster: remove this lost member, which is no longer in the file; can be repeated
+    #[arg(long, value_name = "NAME", requires = "cluster")]
+    pub(crate) remove: Vec<String>,
+    /// Only start a rotation in which all hosts get new keys; --cluster runs this
     #[arg(long, hide = true, conflicts_with = "cluster")]
     start_with_new_keys: bool,
 }
@@ -59,6 +63,11 @@ pub(super) fn run(
     if arguments.start_with_new_keys {
         pki::start_key_rotation(&cert_dir, spec, &host, clock::unix_seconds())?;
         return Ok(Exit::Done);
+    }
+
+    // Another member may have begun a rotation, which this run then continues.
+    if Rotation::read(&cert_dir)?.is_none() {
+        sharing::adopt(&cert_dir, spec, &sharing::fetch(&cert_dir, spec)?, output)?;
     }
     let applications = Vec::from_iter(Applications::read(&cert_dir)?.validities.into_keys());
     if !applications.is_empty() && !arguments.now && Rotation::read(&cert_dir)?.is_none() {

@@ -41,7 +41,8 @@ pub(super) fn run(
     let mut spec = read_spec()?;
     let cert_dir = CertDir::for_host(&spec.tls);
     let listen = arguments.listen;
-    if pki::admission(&cert_dir, clock::unix_seconds())? == Admission::Closed {
+    cert_dir.authority()?;
+    if pki::admission(&cert_dir, &spec, clock::unix_seconds())? == Admission::Closed {
         output.line(
             "No token is valid and no host has joined, so there is nothing to serve. Next: provision token create",
         );

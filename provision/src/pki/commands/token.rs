@@ -112,9 +112,9 @@ fn create(
     Ok(Exit::Done)
 }
 
-/// Starts signing certificates if there are valid tokens or hosts that have joined.
+/// Starts signing certificates if this host can, and anybody needs it.
 pub(crate) fn start_signing(spec: &Spec, output: &Output) {
-    let admission = pki::admission(&CertDir::for_host(&spec.tls), clock::unix_seconds());
+    let admission = pki::admission(&CertDir::for_host(&spec.tls), spec, clock::unix_seconds());
     if matches!(admission, Ok(Admission::Closed)) {
         return;
     }

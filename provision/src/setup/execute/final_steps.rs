@@ -10,7 +10,7 @@ use crate::existing_etcd::AdoptionRecord;
 use crate::host::arguments::ConfigVersion;
 use crate::host::prepare::PreparedTarget;
 use crate::output::{Output, StepStatus};
-use crate::pki::commands::token;
+use crate::pki::commands::{sharing, token};
 use crate::setup::observe::peer_urls;
 use crate::setup::plan::{FinalStep, Plan};
 use crate::setup::{Request, first_boot_state, founding};
@@ -72,6 +72,12 @@ pub(crate) fn execute(
         output.log(outcome.0, phase, &outcome.1, json!({ "action": action }));
     }
 
+    // This is no step of the plan, which could not converge while the other members run release 0.5.0.
+    if request.starts_member() {
+        sharing::become_signer(&prepared.configuration.spec, sharing::NEW_MEMBER_WAIT, output);
+    } else if !request.is_reload() {
+        sharing::become_signer(&prepared.configuration.spec, std::time::Duration::ZERO, output);
+    }
     warn_if_no_longer_single(&prepared.configuration.spec, output);
     Ok(is_complete)
 }

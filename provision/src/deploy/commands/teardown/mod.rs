@@ -14,7 +14,7 @@ use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::quorum;
 use crate::deploy::context::{AbsentHosts, Context, Options};
 use crate::deploy::converge::Run;
-use crate::deploy::execute::{BucketSecret, delete_bucket_secrets};
+use crate::deploy::execute::{BucketSecret, delete_bucket_secrets, delete_saved_ca};
 use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::{ClusterMember, Host, observe};
 use crate::deploy::plan::refuse_foreign;
@@ -92,6 +92,10 @@ pub(crate) fn run(request: &TeardownArguments, output: &Output) -> Result<Exit, 
     }
     if hosts.iter().any(|host| !host.entry().secret_files.is_empty()) {
         let text = "delete the secrets of the bucket from the hosts, if this machine has a copy";
+        output.log(StepStatus::Pending, PHASE, text, json!({}));
+    }
+    if hosts.iter().any(|host| host.state.pki.authority.is_some()) {
+        let text = "delete the CA's key from the hosts, if this machine has a copy";
         output.log(StepStatus::Pending, PHASE, text, json!({}));
     }
     if request.plan {
@@ -211,6 +215,11 @@ fn clean_up(context: &Context<'_>, host: &Host) -> Result<(), CommandError> {
     for path in &secrets {
         let text = format!("this machine has no copy of {path}. Save it before you erase the host: a restore needs it");
         context.show(StepStatus::Warning, host.name(), PHASE, &text);
+    }
+
+    if delete_saved_ca(context, host)? {
+        let text = "the CA's key stays, because this machine has no copy. Save it before you erase the host";
+        context.show(StepStatus::Warning, host.name(), PHASE, text);
     }
 
     let mut paths = vec![spec.data_dir.to_string()];

@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# stop-member|disable-all|restart-archiver
+# stop-member|disable-all|restart-archiver|start-signer
 archiver() {
     if systemctl --quiet is-active holdfast-archive.service; then systemctl "$1" holdfast-archive.service; fi
 }
@@ -16,4 +16,7 @@ disable-all)
     done
     ;;
 restart-archiver) archiver restart ;;
+start-signer)
+    if systemctl --quiet is-enabled holdfast-pki.service 2>/dev/null; then systemctl start holdfast-pki.service; fi
+    ;;
 esac
