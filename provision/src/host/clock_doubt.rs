@@ -19,6 +19,9 @@ pub(crate) const TIME_ZONE_ERROR: u64 = 15 * 3600;
 /// A time server may be wrong too, so a jump stays in doubt for this much uptime even if the clock is synchronised.
 const DOUBT_MIN: u64 = 24 * 3600;
 
+/// A reboot hides the time since a job's last run. The backup runs daily by default, and the renewal did up to 0.5.0.
+const RUN_INTERVAL: u64 = 24 * 3600;
+
 /// The time on the clock, and the time that the last run and the uptime since then suggest. They are equal unless the
 /// clock is in doubt. In Unix seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +95,9 @@ impl ClockRecord {
         let expected = self.expected + elapsed;
         let in_doubt_for = self.in_doubt_for.map_or(0, |earlier| earlier + elapsed);
 
-        if now.abs_diff(expected) <= TIME_ZONE_ERROR || (in_doubt_for >= DOUBT_MIN && is_synchronised()) {
+        let hidden = if uptime < self.uptime { RUN_INTERVAL } else { 0 };
+        let plausible = expected.saturating_sub(TIME_ZONE_ERROR)..=expected + hidden + TIME_ZONE_ERROR;
+        if plausible.contains(&now) || (in_doubt_for >= DOUBT_MIN && is_synchronised()) {
             return ClockRecord::trusting(now, uptime);
         }
         ClockRecord {
@@ -127,6 +132,19 @@ mod tests {
     #[test]
     fn clock_that_follows_the_uptime_is_trusted() {
         assert_eq!(jump_after(&[(1001, 6), (1100, 105), (1101, 1)], false), 0);
+    }
+
+    #[test]
+    fn reboot_at_any_time_between_two_runs_causes_no_doubt() {
+        for hours_since_run in 0..=24 {
+            for (hours_off, uptime) in [(0, 60), (0, DAY), (12, 60)] {
+                let now = START + (hours_since_run + hours_off) * 3600 + uptime;
+                let record = ClockRecord::trusting(START, 5 * DAY).advanced(now, uptime, || false);
+                assert_eq!(record.reading(now).jump(), None, "{hours_since_run} {hours_off}");
+            }
+        }
+        assert_eq!(jump_after(&[(1003, 1)], false), 2);
+        assert_eq!(jump_after(&[(1000, 1)], false), -1);
     }
 
     #[test]

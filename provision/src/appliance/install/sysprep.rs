@@ -38,12 +38,13 @@ const CLOUD_INIT_SETTINGS: [(&str, &str); 5] = [
 const HOME_ENTRIES: [&str; 4] = [".bash_history", ".cache", ".lesshst", ".ssh"];
 
 /// Files and directories to remove.
-const PATHS_TO_REMOVE: [&str; 9] = [
+const PATHS_TO_REMOVE: [&str; 10] = [
     "/var/lib/NetworkManager/secret_key",
     "/var/lib/dbus/machine-id",
     "/var/lib/systemd/credential.secret",
     "/var/lib/systemd/random-seed",
     "/var/lib/systemd/timers",
+    "/var/lib/chrony/chrony.drift",
     "/var/lib/chrony/drift",
     "/etc/.pwd.lock",
     // This cache has the inode numbers and times of this build.
