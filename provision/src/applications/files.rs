@@ -6,7 +6,7 @@ use crate::clock;
 use crate::command::CommandError;
 use crate::config::{ClientEntry, LeafRole, Tls};
 use crate::host::file_error;
-use crate::pki::{ApplicationDir, ApplicationSettings, PkiError, RevokedUsers, SIGNER_PORT, TrustedCas};
+use crate::pki::{ApplicationDir, ApplicationSettings, PkiError, RevokedUsers, SIGNER_PORT, TrustedCas, due_at};
 
 pub(crate) struct ApplicationFiles<'a> {
     /// Has one directory for each application.
@@ -18,6 +18,8 @@ pub(crate) struct ApplicationFiles<'a> {
     /// The trusted CAs in PEM, and the fingerprint of the one that signs.
     pub(crate) bundle: String,
     pub(crate) ca: String,
+    /// If so, a new certificate would last longer than its validity too.
+    pub(crate) is_clock_in_doubt: bool,
 }
 
 impl ApplicationFiles<'_> {
@@ -37,10 +39,12 @@ impl ApplicationFiles<'_> {
             return true;
         };
         let now = clock::unix_seconds();
-        dir.is_due(&leaf, now)
+        let validity = client.validity(self.tls);
+        let has_validity = leaf.has_validity(validity) || (self.is_clock_in_doubt && leaf.exceeds_validity(validity));
+        due_at(&leaf, Some(validity), self.tls.renew_at) <= now.cast_signed()
             || leaf.common_name != self.revoked.user_of(&client.name)
             || leaf.clamp_to_validity(now) != now
-            || !leaf.has_validity(client.validity(self.tls))
+            || !has_validity
             || leaf
                 .verify(LeafRole::Client, &trust.only(&self.ca), leaf.clamp_to_validity(now))
                 .is_err()
@@ -90,6 +94,48 @@ pub(crate) fn add_revocations(parent: &Path, revoked: &mut RevokedUsers) {
     for entry in std::fs::read_dir(parent).into_iter().flatten().flatten() {
         if let Ok(leaf) = ApplicationDir::open(&entry.path()).and_then(|dir| dir.leaf()) {
             revoked.add_predecessor(&leaf.common_name);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config;
+    use crate::pki::{CertificateAuthority, CertificateSpec, ClockReading};
+
+    #[test]
+    fn files_converge_while_the_clock_is_in_doubt() {
+        let spec = config::parse("clients = [{ name = 'web', write = ['/web/'] }]", None).expect("valid");
+        let now = clock::unix_seconds();
+        let authority = CertificateAuthority::generate("test", now).expect("a CA");
+        for days in [-3000, -1, 1, 3000] {
+            let parent = tempfile::tempdir().expect("temporary directory");
+            let update = |expected: u64| {
+                let files = ApplicationFiles {
+                    parent: parent.path().to_owned(),
+                    clients: &spec.clients,
+                    revoked: &RevokedUsers::default(),
+                    tls: &spec.tls,
+                    endpoints: Vec::new(),
+                    bundle: authority.pem().to_owned(),
+                    ca: authority.fingerprint(),
+                    is_clock_in_doubt: expected != now,
+                };
+                let issued = files.update(|client, user| {
+                    let request = CertificateSpec {
+                        role: LeafRole::Client,
+                        common_name: user.to_owned(),
+                        names: Vec::new(),
+                        validity: client.validity(&spec.tls),
+                    };
+                    Ok(authority.issue(&request, ClockReading { now, expected })?)
+                });
+                issued.expect("updated").len()
+            };
+
+            let wrong = now.saturating_add_signed(days * 86_400);
+            assert_eq!([wrong, wrong, now, now].map(update), [1, 0, 1, 0], "{days}");
         }
     }
 }

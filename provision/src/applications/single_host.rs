@@ -240,6 +240,7 @@ fn files<'a>(spec: &'a Spec, wanted: &'a WantedClients) -> Result<ApplicationFil
         endpoints: endpoints(spec),
         bundle: std::fs::read_to_string(&bundle).map_err(file_error("read", bundle.display()))?,
         ca: dir.authority()?.fingerprint(),
+        is_clock_in_doubt: pki::read_clock(&dir, &spec.tls, clock::unix_seconds()).jump().is_some(),
     })
 }
 

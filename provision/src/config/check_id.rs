@@ -199,7 +199,7 @@ checks! {
         question: "Is the clock synchronised?",
         why: "The clock decides whether a certificate is valid, and logs of several hosts can only be correlated when their clocks agree.",
         measured: "timedatectl, systemd-timesyncd's marker file, chronyc tracking.",
-        threshold: "ok: synchronised. Warns: not synchronised.",
+        threshold: "ok: synchronised. With chrony, the clock must also be within a second of its source, and the last update at most 32 polling intervals old. Warns otherwise.",
         fix: "Install chrony, or enable systemd-timesyncd; provision check --fix enables the latter if it is installed.",
         source: "TiUP's check; etcd's clock-difference warning",
     }
@@ -316,7 +316,7 @@ checks! {
         question: "When do the certificates expire?",
         why: "The certificates of all members tend to expire on the same day, and the cluster stops with them.",
         measured: "The validity period of every certificate in tls.dir against this host's clock.",
-        threshold: "ok: alerts.certificate_warning (30 days) or more. Warns below. Certificates that are renewed automatically: warns once half the time between renewal and expiry has passed. Fails below one day, or if a certificate is not valid yet. Only warns if provision pki renew corrects it.",
+        threshold: "Warns if less than alerts.certificate_warning (30 days) and less than a sixth of the certificate's lifetime is left. Fails below one day, or if a certificate is not valid yet. Only warns if provision pki renew corrects it.",
         fix: "systemctl status holdfast-cert-renew.timer, then provision pki renew; for ca.crt: provision pki rotate-ca. With tls.mode = \"files\": install new files, which the server reloads without a restart. If a certificate is not valid yet, check the clock (clock.sync).",
         source: "the certificate alerts, which use the same threshold",
     }

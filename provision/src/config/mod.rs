@@ -78,6 +78,9 @@ pub(crate) use server_flags::{FlagUnit, SERVER_FLAGS, flag_of_variable, is_unres
 pub(crate) use storage::{Compaction, QUOTA_MIN};
 pub(crate) use time_span::TimeSpan;
 pub(crate) use timing::{FAST_ELECTION, FAST_HEARTBEAT};
-pub(crate) use tls::{API_SERVER_CLIENT, LeafRole, Tls, TlsMode, VALIDITY_MAX, VALIDITY_MIN, is_certificate_name};
+pub(crate) use tls::{
+    API_SERVER_CLIENT, LeafRole, OVERDUE_DIVISOR, RENEWAL_INTERVAL, SHORT_RENEWAL_INTERVAL, SHORT_VALIDITY, Tls,
+    TlsMode, VALIDITY_MAX, VALIDITY_MIN, is_certificate_name, renewal_interval,
+};
 pub(crate) use url::{Host, HttpUrl};
 pub(crate) use validated::Spec;

@@ -16,6 +16,13 @@ use crate::paths;
 pub(crate) const VALIDITY_MIN: TimeSpan = TimeSpan::from_hours(1);
 /// Maximum validity of a certificate. It is half the validity of the CA, because a certificate must not outlive its CA.
 pub(crate) const VALIDITY_MAX: TimeSpan = TimeSpan::from_hours(24 * 1825);
+/// How often the timer looks for certificates that are due.
+pub(crate) const RENEWAL_INTERVAL: TimeSpan = TimeSpan::from_hours(1);
+/// Below this validity, the timer runs every [`SHORT_RENEWAL_INTERVAL`]. `pki/schedule.rs` asserts that both suffice.
+pub(crate) const SHORT_VALIDITY: TimeSpan = TimeSpan::from_hours(12);
+pub(crate) const SHORT_RENEWAL_INTERVAL: TimeSpan = TimeSpan::from_secs(5 * 60);
+/// A renewal is overdue when only this part of the certificate's lifetime is left.
+pub(crate) const OVERDUE_DIVISOR: i64 = 6;
 /// Maximum number of names in one certificate. A longer list is assumed to be a mistake.
 const NAMES_MAX: usize = 64;
 /// Directories that must not hold the certificates, because the units' sandbox hides or replaces them, or because their
@@ -200,6 +207,15 @@ impl Tls {
             watch(API_SERVER_CLIENT, path);
         }
         alerts
+    }
+}
+
+/// The time between two runs of the timer that renews certificates of this validity.
+pub(crate) fn renewal_interval(validity: TimeSpan) -> TimeSpan {
+    if validity < SHORT_VALIDITY {
+        SHORT_RENEWAL_INTERVAL
+    } else {
+        RENEWAL_INTERVAL
     }
 }
 

@@ -17,7 +17,9 @@ use crate::client::TlsFiles;
 use crate::clock;
 use crate::config::{ClusterId, LeafRole, MemberName};
 use crate::host::{HostError, Ownership, file_error, parent_dir, replace_file};
-use crate::pki::{CertificateAuthority, CertificateError, LeafCertificate, TrustedCas, client_env, verify_key_pair};
+use crate::pki::{
+    CertificateAuthority, CertificateError, LeafCertificate, TrustedCas, client_env, due_at, verify_key_pair,
+};
 
 const CA_KEY: &str = "ca.key";
 const CLUSTER_ID: &str = "cluster-id";
@@ -63,7 +65,7 @@ impl SecretsDir {
         self.write(CLUSTER_ID, &format!("{id}\n"))
     }
 
-    /// Whether the client's certificate is from `ca`, and less than `renew_at` of its lifetime has passed.
+    /// Whether the client's certificate is from `ca`, and is not due.
     pub(crate) fn has_current_client(&self, ca: &str, renew_at: f64) -> bool {
         let texts = CLIENT_FILES.map(|name| self.read(name).ok().flatten());
         let [Some(bundle), Some(certificate), Some(key)] = texts else {
@@ -77,7 +79,7 @@ impl SecretsDir {
             );
             leaf.verify(LeafRole::Client, &trust, now)?;
             verify_key_pair(&certificate, &key)?;
-            let is_due = leaf.time_at_fraction(renew_at) <= now.cast_signed();
+            let is_due = due_at(&leaf, None, renew_at) <= now.cast_signed();
             Ok::<_, CertificateError>(!is_due)
         };
         check().unwrap_or(false)

@@ -116,8 +116,8 @@ impl ApplicationDir {
             .map_err(|why| PkiError::file(self.certificate_path(), why))
     }
 
-    pub(crate) fn is_due(&self, leaf: &LeafCertificate, now: u64) -> bool {
-        leaf.time_at_fraction(self.settings.renew_at) <= now.cast_signed()
+    pub(super) fn is_due(&self, leaf: &LeafCertificate, now: u64) -> bool {
+        super::due_at(leaf, None, self.settings.renew_at) <= now.cast_signed()
     }
 
     pub(crate) fn write_pair(&self, certificate: &str, key: &str) -> Result<(), PkiError> {

@@ -28,12 +28,12 @@ pub(crate) fn confirm_clock(dir: &CertDir, now: u64) -> Result<(), PkiError> {
 }
 
 fn current_record(dir: &CertDir, tls: &Tls, now: u64) -> ClockRecord {
-    // Without a readable record, as after an upgrade, the daily renewal has at least kept the certificate from being due.
+    // Without a readable record, as after an upgrade, the timer has at least kept the certificate from being due.
     ClockRecord::current(dir.path(), now, || {
         let leaf = dir.leaf(LeafRole::Server).ok().flatten();
         leaf.map_or(now, |leaf| {
             let [from, until] =
-                [leaf.not_before, leaf.time_at_fraction(tls.renew_at)].map(|time| time.max(0).cast_unsigned());
+                [leaf.not_before, super::due_on_host(&leaf, tls)].map(|time| time.max(0).cast_unsigned());
             now.min(until + 2 * TIME_ZONE_ERROR).max(from)
         })
     })

@@ -131,12 +131,6 @@ impl LeafCertificate {
         now.max(from).min(until)
     }
 
-    /// The time at which `fraction` of the certificate's validity period has elapsed, in Unix seconds.
-    pub(crate) fn time_at_fraction(&self, fraction: f64) -> i64 {
-        self.not_after
-            .saturating_sub((self.validity() as f64 * (1.0 - fraction)).round() as i64)
-    }
-
     /// The lifetime in seconds, without the part before the certificate was issued.
     pub(super) fn validity(&self) -> i64 {
         let lifetime = self.not_after.saturating_sub(self.not_before);
@@ -147,6 +141,11 @@ impl LeafCertificate {
     pub(crate) fn has_validity(&self, validity: TimeSpan) -> bool {
         let validity = validity.as_duration().as_secs().cast_signed();
         [BACKDATING_MIN, backdating(validity)].contains(&(self.not_after - self.not_before - validity))
+    }
+
+    /// Whether it lasts longer than the cluster's CA issues it for this time.
+    pub(crate) fn exceeds_validity(&self, validity: TimeSpan) -> bool {
+        self.not_after - self.not_before > validity.as_duration().as_secs().cast_signed() + BACKDATING_MIN
     }
 
     /// The number of whole days until the certificate expires; negative once it has expired.

@@ -34,6 +34,7 @@ mod renewal;
 pub(crate) mod results;
 mod revoked_users;
 mod rotation;
+mod schedule;
 mod seed;
 #[cfg(test)]
 mod seed_tests;
@@ -60,11 +61,12 @@ pub(crate) use missing::{MissingCertificates, missing_certificates};
 pub(crate) use names::{common_name, host_name, names};
 pub(crate) use protocol::SIGNER_PORT;
 pub(crate) use renewal::{
-    IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, due_at, ensure_ca, install_certificate,
-    issue_missing, renew, renew_all, renewal_reason,
+    IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, ensure_ca, install_certificate, issue_missing,
+    renew, renew_all, renewal_reason,
 };
 pub(crate) use revoked_users::{RevokedUsers, application_of};
 pub(crate) use rotation::{Rotation, RotationPhase, RotationProgress, advance_rotation, start_key_rotation};
+pub(crate) use schedule::{due_at, due_on_host, is_overdue};
 pub(crate) use seed::{SeedJoin, confirm_join, create_seeded_ca, waiting_hosts};
 pub(crate) use serve::{Admission, ConnectionOutcome, admission, serve};
 pub(crate) use shared_authority::{AuthorityChange, CaStage, SharedAuthority, signing_files};

@@ -57,9 +57,9 @@ pub(crate) struct IssuedCertificate {
 }
 
 impl RenewalReason {
-    /// `Age` if the fraction `renew_at` of the certificate's lifetime has elapsed.
-    pub(super) fn for_age(leaf: &LeafCertificate, renew_at: f64, now: u64) -> Option<Self> {
-        let is_due = leaf.time_at_fraction(renew_at) <= i64::try_from(now).unwrap_or(i64::MAX);
+    /// `Age` if the certificate is due.
+    pub(super) fn for_age(leaf: &LeafCertificate, tls: &Tls, now: u64) -> Option<Self> {
+        let is_due = super::due_on_host(leaf, tls) <= i64::try_from(now).unwrap_or(i64::MAX);
         let days_left = leaf.days_left(now);
         is_due.then_some(RenewalReason::Age { days_left })
     }
@@ -122,21 +122,14 @@ pub(crate) fn renewal_reason(
     if has_former_host_name(dir, spec, role, host) {
         return Some(RenewalReason::HostRenamed);
     }
-    let latest = clock.latest().cast_signed();
-    if due_at(&leaf, &spec.tls) <= latest {
-        let days_left = leaf.days_left(clock.latest());
-        return Some(RenewalReason::Age { days_left });
+    if let Some(age) = RenewalReason::for_age(&leaf, &spec.tls, clock.latest()) {
+        return Some(age);
     }
 
     // Another host's CA follows that host's settings.
-    let end_max = latest + (spec.tls.validity.as_duration().as_secs() + TIME_ZONE_ERROR).cast_signed();
+    let end_max =
+        clock.latest().cast_signed() + (spec.tls.validity.as_duration().as_secs() + TIME_ZONE_ERROR).cast_signed();
     (dir.has_authority() && leaf.not_after > end_max).then_some(RenewalReason::EndsTooLate)
-}
-
-/// A certificate that was issued in doubt about the clock has a longer lifetime, but is due as early before its end.
-pub(crate) fn due_at(leaf: &LeafCertificate, tls: &Tls) -> i64 {
-    let validity = leaf.validity().min(tls.validity.as_duration().as_secs().cast_signed());
-    leaf.not_after - (validity as f64 * (1.0 - tls.renew_at)).round() as i64
 }
 
 /// Creates the cluster's CA, unless this host already knows one, or its data disk has one.

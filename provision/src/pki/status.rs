@@ -14,9 +14,6 @@ use crate::command::{CommandError, Failure, Hint};
 use crate::config::{AdvertisedUrl, Cluster, HttpUrl, LeafRole, Spec, TlsMode};
 use crate::host::addresses::primary_address;
 
-/// A certificate needs attention if it expires in fewer than this many days.
-const DAYS_LEFT_MIN: i64 = 7;
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CertificateStatus {
     pub(crate) path: PathBuf,
@@ -24,6 +21,7 @@ pub(crate) struct CertificateStatus {
     /// The parsed certificate; absent if the file cannot be read, in which case `problems` has the reason.
     pub(crate) leaf: Option<LeafCertificate>,
     pub(crate) days_left: Option<i64>,
+    pub(crate) is_overdue: bool,
     /// How and when the certificate will be renewed.
     pub(crate) renewal: String,
     /// The problems, the most severe first.
@@ -78,7 +76,7 @@ impl CertificateStatus {
 
     /// Whether the certificate needs attention.
     pub(crate) fn is_urgent(&self) -> bool {
-        !self.problems.is_empty() || self.days_left.is_some_and(|days| days < DAYS_LEFT_MIN)
+        !self.problems.is_empty() || self.is_overdue
     }
 }
 
@@ -130,6 +128,7 @@ fn bundle(dir: &CertDir, spec: &Spec, now: u64) -> CertificateStatus {
         path: dir.bundle_path(),
         role: "ca",
         days_left: leaf.as_ref().map(|leaf| leaf.days_left(now)),
+        is_overdue: is_overdue(spec, leaf.as_ref(), now),
         leaf,
         renewal: renewal.to_owned(),
         problems,
@@ -154,17 +153,23 @@ fn row(dir: &CertDir, spec: &Spec, role: LeafRole, host: &str, now: u64) -> Cert
         path: dir.certificate_path(role),
         role: role.name(),
         days_left: leaf.as_ref().map(|leaf| leaf.days_left(now)),
+        is_overdue: is_overdue(spec, leaf.as_ref(), now),
         renewal: renewal(spec, leaf.as_ref()),
         leaf,
         problems,
     }
 }
 
+fn is_overdue(spec: &Spec, leaf: Option<&LeafCertificate>, now: u64) -> bool {
+    let warning = spec.alerts.certificate_warning.as_duration();
+    leaf.is_some_and(|leaf| super::is_overdue(leaf.not_before, leaf.not_after, warning, now.cast_signed()))
+}
+
 fn renewal(spec: &Spec, leaf: Option<&LeafCertificate>) -> String {
     match leaf {
         _ if !spec.tls.is_renewed() => "you".to_owned(),
         Some(leaf) => {
-            let at = u64::try_from(super::due_at(leaf, &spec.tls)).unwrap_or(0);
+            let at = u64::try_from(super::due_on_host(leaf, &spec.tls)).unwrap_or(0);
             format!("holdfast-cert-renew.timer from {}", timespec::format_utc(at))
         }
         None => "provision pki renew".to_owned(),
@@ -179,6 +184,7 @@ fn api_server(path: &Path, spec: &Spec, now: u64) -> CertificateStatus {
         path: path.to_owned(),
         role: "apiserver",
         days_left: leaf.as_ref().map(|leaf| leaf.days_left(now)),
+        is_overdue: is_overdue(spec, leaf.as_ref(), now),
         renewal: renewal(spec, leaf.as_ref()),
         leaf,
         problems,
@@ -310,8 +316,8 @@ mod tests {
         let server = &fresh[1];
         assert_eq!((server.role, server.days_left), ("server", Some(90)));
         assert_eq!(server.renewal, "holdfast-cert-renew.timer from 2027-03-15T17:36:00Z");
-        assert!(statuses_after(83).iter().all(|row| !row.is_urgent()));
-        assert!(statuses_after(84)[1].is_urgent());
+        assert!(statuses_after(74).iter().all(|row| !row.is_urgent()));
+        assert!(statuses_after(75)[1].is_urgent());
         let expired = statuses_after(91);
         assert!(
             expired[1].problem().is_some() && expired[0].problem().is_none(),

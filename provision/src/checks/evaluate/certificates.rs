@@ -64,7 +64,7 @@ pub(super) fn chain(spec: &Spec, measured: &Measurements) -> Finding {
 
 pub(super) fn expiry(spec: &Spec, measured: &Measurements) -> Finding {
     let warning = warning_days(spec);
-    let threshold = format!("{warning} days, fails below 1 day");
+    let threshold = format!("{warning} days or a sixth of the lifetime, fails below 1 day");
     let advice = if spec.tls.kubeadm_dir.is_some() {
         "run provision pki renew; if a certificate is not valid yet, correct the clock"
     } else {
@@ -101,17 +101,7 @@ fn warning_days(spec: &Spec) -> i64 {
 fn expires_soon(spec: &Spec, row: &CertificateStatus, now: i64) -> Option<(Verdict, String)> {
     let leaf = row.leaf.as_ref()?;
     let left = leaf.not_after.saturating_sub(now);
-    if left < 0 || leaf.not_before > now {
-        return None;
-    }
-    let mut enough = warning_days(spec).saturating_mul(DAY);
-    if is_auto_renewed(spec, row) {
-        // Once a renewal is due, the timer attempts it every day. Warn only when half of the time between the due date
-        // and the expiry has passed.
-        let renewed = crate::pki::due_at(leaf, &spec.tls);
-        enough = enough.min(leaf.not_after.saturating_sub(renewed) / 2);
-    }
-    if left >= enough {
+    if !row.is_overdue || left < 0 || leaf.not_before > now {
         return None;
     }
     let verdict = if left < REMAINING_MIN && !is_auto_renewed(spec, row) {
@@ -259,11 +249,10 @@ mod tests {
     fn expiry_warning_depends_on_renewal_mode() {
         let id = CheckId::TlsExpiry;
         for (config, days, expected) in [
-            (FILES, 60, Verdict::Ok),
-            (FILES, 61, Verdict::Warn),
+            (FILES, 74, Verdict::Ok),
+            (FILES, 75, Verdict::Warn),
             (FILES, 89, Verdict::Warn),
             (FILES, 90, Verdict::Fail),
-            // The renewal is due from the 60th day on and tried every day.
             (OWN, 74, Verdict::Ok),
             (OWN, 75, Verdict::Warn),
             (OWN, 91, Verdict::Warn),

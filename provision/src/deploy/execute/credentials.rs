@@ -125,6 +125,7 @@ impl<'a> Credentials<'a> {
             endpoints: file.endpoints(),
             bundle: self.pki().bundle.clone(),
             ca: self.ca().to_owned(),
+            is_clock_in_doubt: false,
         }
     }
 

@@ -6,10 +6,7 @@ use crate::command::{Hint, shell_command};
 use crate::config::{HttpUrl, exposure, quorum};
 use crate::diagnosis::observation::{Certificate, Observed, Renewal, Validity};
 use crate::diagnosis::{Finding, Member, Observation, Remedy, Situation, State};
-use crate::pki::LostCa;
-
-/// As in the alerts, a short-lived certificate is overdue only in the last sixth of its lifetime.
-const OVERDUE_DIVISOR: i64 = 6;
+use crate::pki::{LostCa, is_overdue};
 
 impl Observation {
     fn is_valid_now(&self, validity: Validity) -> bool {
@@ -21,13 +18,12 @@ impl Observation {
         let Validity { not_before, not_after } = validity;
         let now = self.unix_seconds.cast_signed();
         let [from, until] = [not_before, not_after].map(|time| timespec::format_utc(time.max(0).cast_unsigned()));
-        let warning = self.settings.certificate_warning.as_secs().cast_signed();
 
         if now > not_after {
             Err(format!("expired at {until}"))
         } else if now < not_before {
             Err(format!("is valid only from {from}; the clock may be wrong"))
-        } else if not_after - now < warning.min((not_after - not_before) / OVERDUE_DIVISOR) {
+        } else if is_overdue(not_before, not_after, self.settings.certificate_warning, now) {
             Err(format!("expires at {until}; its renewal is overdue"))
         } else {
             Ok(format!("is valid until {until}"))

@@ -325,7 +325,7 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
     if spec.tls.is_renewed() {
         files.extend([
             unit("holdfast-cert-renew.service", templates::cert_renew_service(spec)?),
-            unit(CERT_RENEW_TIMER, templates::cert_renew_timer()?),
+            unit(CERT_RENEW_TIMER, templates::cert_renew_timer(spec)?),
         ]);
     }
     if spec.tls.mode == TlsMode::ClusterCa {

@@ -55,6 +55,7 @@ struct AlertRules<'a> {
     defrag_age: f64,
     certificate_warning: f64,
     certificate_critical: f64,
+    overdue_divisor: i64,
 }
 
 impl AlertRules<'_> {
@@ -135,6 +136,7 @@ pub(crate) fn alert_rules(spec: &Spec) -> Result<String, RenderError> {
         backup_critical: seconds(alerts.backup_critical),
         drill_age: seconds(alerts.drill_age),
         defrag_age: seconds(alerts.defrag_age),
+        overdue_divisor: crate::config::OVERDUE_DIVISOR,
         certificate_warning: seconds(alerts.certificate_warning),
         certificate_critical: seconds(alerts.certificate_critical),
     };

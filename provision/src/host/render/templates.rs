@@ -130,7 +130,9 @@ struct PkiService<'a> {
 
 #[derive(Template)]
 #[template(path = "etc/systemd/system/holdfast-cert-renew.timer")]
-struct CertRenewTimer {}
+struct CertRenewTimer {
+    minutes: u64,
+}
 
 #[derive(Template)]
 #[template(path = "etc/holdfast/cluster.env")]
@@ -457,8 +459,12 @@ pub(super) fn pki_service(spec: &Spec) -> Result<String, RenderError> {
     render_template("holdfast-pki.service", &PkiService { dir })
 }
 
-pub(super) fn cert_renew_timer() -> Result<String, RenderError> {
-    render_template("holdfast-cert-renew.timer", &CertRenewTimer {})
+pub(super) fn cert_renew_timer(spec: &Spec) -> Result<String, RenderError> {
+    let minutes = crate::config::renewal_interval(spec.tls.validity)
+        .as_duration()
+        .as_secs()
+        / 60;
+    render_template("holdfast-cert-renew.timer", &CertRenewTimer { minutes })
 }
 
 pub(super) fn sysusers(spec: &Spec) -> Result<String, RenderError> {

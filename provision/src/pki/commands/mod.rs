@@ -30,7 +30,7 @@ pub(crate) enum PkiCommand {
     Issue(issue::IssueArguments),
     /// Show every certificate: names, days left, who renews it. Exit code 1 if one needs attention
     Status(ClusterArgument),
-    /// Renew the certificates that are due; the timer does this every day
+    /// Renew the certificates that are due; the timer does this every hour
     Renew(WithCluster<renew::RenewArguments>),
     /// On an application's host: renew its certificate if that is due, or install a timer that does
     RenewClient(renew_client::RenewClientArguments),

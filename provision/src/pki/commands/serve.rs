@@ -82,7 +82,7 @@ pub(super) fn run(
     Ok(Exit::Done)
 }
 
-/// The host may get another address at any time, and its clients cannot wait for the daily timer.
+/// The host may get another address at any time, and its clients cannot wait for the timer.
 fn request_renewal_if_needed(spec: &Spec, last_request: &Cell<Option<Instant>>, output: &Output) {
     let is_too_soon = last_request.get().is_some_and(|time| time.elapsed() < RENEWAL_RETRY);
     if is_too_soon || !systemd::is_running() || !can_replace_unusable(spec) {

@@ -44,7 +44,7 @@ pub(crate) fn renew(dir: &Path, cert_dir: &CertDir, tls: &Tls, all: bool, now: u
     let of_api_server = (API_SERVER_CLIENT, LeafRole::Client);
     for (name, role) in MEMBER_CERTIFICATES.into_iter().chain([of_api_server]) {
         let renewed = CertificatePair::read(dir, name, role).and_then(|pair| {
-            let due = RenewalReason::for_age(&pair.leaf, tls.renew_at, now);
+            let due = RenewalReason::for_age(&pair.leaf, tls, now);
             let Some(why) = due.or(all.then_some(RenewalReason::Requested)) else {
                 return Ok(None);
             };

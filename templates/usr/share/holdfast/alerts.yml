@@ -692,7 +692,7 @@ groups:
       - alert: EtcdCertExpiry
         expr: |-
           holdfast_cert_not_after_seconds{authority="false"} - time() < <$ certificate_warning $>
-            and holdfast_cert_not_after_seconds - time() < (holdfast_cert_not_after_seconds - holdfast_cert_not_before_seconds) / 6
+            and holdfast_cert_not_after_seconds - time() < (holdfast_cert_not_after_seconds - holdfast_cert_not_before_seconds) / <$ overdue_divisor $>
           <$ unless_foreign_host|safe $>
         for: 1h
         labels: { severity: warning<$ env_label|safe $> }
@@ -703,6 +703,8 @@ groups:
       - alert: EtcdCertExpiryCritical
         expr: |-
           holdfast_cert_not_after_seconds - time() < <$ certificate_critical $>
+            unless holdfast_cert_not_after_seconds - time()
+              >= (holdfast_cert_not_after_seconds - holdfast_cert_not_before_seconds) / <$ overdue_divisor * 2 $>
           <$ unless_foreign_host|safe $>
         for: 1h
         labels: { severity: critical<$ env_label|safe $> }
@@ -714,7 +716,7 @@ groups:
         expr: |-
           holdfast_client_certificate_not_after_seconds - time() < <$ certificate_warning $>
             and holdfast_client_certificate_not_after_seconds - time()
-              < (holdfast_client_certificate_not_after_seconds - holdfast_client_certificate_not_before_seconds) / 6
+              < (holdfast_client_certificate_not_after_seconds - holdfast_client_certificate_not_before_seconds) / <$ overdue_divisor $>
           <$ unless_foreign_member|safe $>
         for: 1h
         labels: { severity: warning<$ env_label|safe $><$ cluster_label|safe $> }
@@ -726,7 +728,7 @@ groups:
         expr: |-
           holdfast_client_certificate_not_after_seconds - time() < <$ certificate_critical $>
             and holdfast_client_certificate_not_after_seconds - time()
-              < (holdfast_client_certificate_not_after_seconds - holdfast_client_certificate_not_before_seconds) / 12
+              < (holdfast_client_certificate_not_after_seconds - holdfast_client_certificate_not_before_seconds) / <$ overdue_divisor * 2 $>
           <$ unless_foreign_member|safe $>
         for: 1h
         labels: { severity: critical<$ env_label|safe $><$ cluster_label|safe $> }
@@ -742,8 +744,8 @@ groups:
         labels: { severity: warning<$ env_label|safe $> }
         annotations:
           summary: '{{ $labels.instance }} cannot renew its certificates'
-          description: 'The host with the CA is unreachable on port 2382, or refuses this host.'
-          runbook: 'provision pki status names the cause. provision deploy installs a lost CA, and admits the host again.'
+          description: 'It lacks the key of the CA, and the host that signs for it is unreachable on port 2382 or refuses it.'
+          runbook: 'provision pki status names the cause. provision pki renew or provision deploy gives it the key.'
       - alert: EtcdCertAuthorityExpiry
         expr: |-
           holdfast_cert_not_after_seconds{authority="true"} - time() < 7776000
