@@ -64,9 +64,10 @@ rotation_survives_the_host_that_began_it() {
 signer_that_missed_a_revocation_refuses() {
     operate 0 "is valid until" "cp -r cluster.secrets/clients/batch /srv && provision pki renew-client /srv/batch --now"
     edit -z 's/\[\[clients\]\]\nname = "batch"\n[^\n]*\n//'
+    on db-5 systemctl stop holdfast-cert-renew.timer
     operate 0 "delete the user batch" "provision deploy cluster.toml --skip db-5 --allow revoke:batch"
     operate 1 "db-5.$DOMAIN:2382: this certificate was revoked" "provision pki renew-client /srv/batch --now"
-    expect 0 "" db-5 systemctl start holdfast-cert-renew
+    expect 0 "" db-5 systemctl start holdfast-cert-renew.service holdfast-cert-renew.timer
     operate 1 "db-5.$DOMAIN:2382: the cluster's file has no client" "provision pki renew-client /srv/batch --now"
 }
 
@@ -80,7 +81,8 @@ advice_leads_to_a_new_ca_if_the_key_is_gone() {
     operate 8 "$ROTATE --remove db-3" "provision deploy cluster.toml --remove db-3"
     operate 7 Paused "$ROTATE --remove db-3"
     operate 0 "The CA and all keys are replaced" "$ROTATE --allow revoke:web --allow revoke:batch"
-    operate 0 "is healthy" "provision deploy cluster.toml"
+    # The second deployment has removed a host of this name.
+    operate 0 "is healthy" "provision deploy cluster.toml --allow undo:2"
     expect_only_key "$WORK/db-4$AUTHORITY/ca.key" "${NODES[@]}"
     install_web
     with_files /srv/web 0 OK "holdfast put /web/a 3"

@@ -424,7 +424,7 @@ fn without_ca_key(mut hosts: Vec<Host>, names: &str) -> Vec<Host> {
 fn every_member_gets_the_key_of_the_ca() {
     check(
         &without_ca_key(cluster(&file("abc"), "abc", ""), "ac"),
-        "From-b(a) From-b(c)",
+        "From-b(c) From-b(a)",
     );
     check(
         &cluster(&file("abc"), "Abc", "a"),
@@ -832,16 +832,14 @@ fn quota_that_is_appended_to_the_file_causes_a_warning() {
 #[test]
 fn only_the_ca_that_the_members_trust_signs() {
     let file = file("abc");
-    assert_eq!(signing_host(&cluster(&file, "bac", "")).map(Host::name), Some("b"));
-    assert_eq!(signing_host(&cluster(&file, "BAC", "")).map(Host::name), Some("b"));
-    assert_eq!(signing_host(&cluster(&file, "Bac", "b")).map(Host::name), None);
+    assert_eq!(signing_host(&cluster(&file, "Abc", "")).map(Host::name), Some("b"));
+    assert_eq!(signing_host(&cluster(&file, "ABC", "a")).map(Host::name), Some("b"));
 
     let mut hosts = cluster(&file, "bAc", "");
     hosts[0].state.pki.authority = Some("old".to_owned());
     hosts[0].state.pki.trusted = vec!["old".to_owned()];
     assert_eq!(signing_host(&hosts).map(Host::name), Some("b"));
-    hosts.remove(1);
-    assert_eq!(signing_host(&hosts).map(Host::name), None);
+    assert_eq!(signing_host(&without_ca_key(hosts, "bc")).map(Host::name), None);
 }
 
 /// Asserts the invariants on a plan with one step for all of `hosts`.

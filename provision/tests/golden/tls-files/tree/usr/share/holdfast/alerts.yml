@@ -685,6 +685,8 @@ groups:
       - alert: EtcdCertExpiryCritical
         expr: |-
           holdfast_cert_not_after_seconds - time() < 604800
+            unless holdfast_cert_not_after_seconds - time()
+              >= (holdfast_cert_not_after_seconds - holdfast_cert_not_before_seconds) / 12
           unless on (holdfast_cluster) holdfast:claimed_hosts{holdfast_cluster!="", holdfast_cluster!="holdfast-cluster"} unless on (holdfast_cluster, env) holdfast:claimed_hosts{env!=""}
         for: 1h
         labels: { severity: critical }
@@ -724,8 +726,8 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: '{{ $labels.instance }} cannot renew its certificates'
-          description: 'The host with the CA is unreachable on port 2382, or refuses this host.'
-          runbook: 'provision pki status names the cause. provision deploy installs a lost CA, and admits the host again.'
+          description: 'It lacks the key of the CA, and the host that signs for it is unreachable on port 2382 or refuses it.'
+          runbook: 'provision pki status names the cause. provision pki renew or provision deploy gives it the key.'
       - alert: EtcdCertAuthorityExpiry
         expr: |-
           holdfast_cert_not_after_seconds{authority="true"} - time() < 7776000
