@@ -15,17 +15,18 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::other_stores::{check_other_stores, record_open_question, undecided_in};
+pub(crate) use self::other_stores::check_other_stores;
 pub(crate) use self::records::Records;
 use super::archive::{ArchiveStore, Segment, SegmentChain};
-use super::catalog::{BackupRepository, Incarnation, OVERLAP_MAX, start_of};
+use super::catalog::{BackupRepository, CloneSign, HostIdentity, Incarnation, OVERLAP_MAX, Owner, Place, start_of};
 use super::local_member::OwnUrls;
 use super::newest::terms::{self, Moment, TermWrites};
 use super::newest::{Source, SourceKind, began_after};
-use super::{BackupError, BackupInfo, BackupMeta, LogIndex, UnixTime};
-use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError};
-use crate::clock;
-use crate::config::{Spec, StoragePrefix, cluster_id_from_flags};
+use super::{BackupError, BackupInfo, BackupMeta, LocalBackups, LogIndex, UnixTime};
+use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError, MemberMetrics};
+use crate::config::{Backup, Spec, StoragePrefix, cluster_id_from_flags};
+use crate::output::Output;
+use crate::{clock, paths};
 
 /// Carries a decision on one host to the others, which may share no bucket. Its value is [`Records::kept_at`].
 const DECISION_KEY: &str = "/provision/rollback/kept";
@@ -56,6 +57,9 @@ pub(crate) struct Ahead {
     /// Whether `origin` was recovered from `serving` while that was down.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_successor: bool,
+    /// Whether another machine with a copy of this host's disk has stored the writes. They are then not the host's own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_of_copy: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -110,6 +114,7 @@ impl Ahead {
             time: meta.unix_seconds(),
             found_at: now.max(meta.unix_seconds()),
             is_successor: false,
+            is_of_copy: false,
         }
     }
 
@@ -126,6 +131,7 @@ impl Ahead {
             time: head.to.0,
             found_at: now.max(head.end().0),
             is_successor: false,
+            is_of_copy: false,
         }
     }
 
@@ -140,6 +146,7 @@ impl Ahead {
             time,
             found_at: time,
             is_successor: false,
+            is_of_copy: false,
         }
     }
 
@@ -148,6 +155,10 @@ impl Ahead {
     pub(crate) fn reach(&self) -> impl Ord + use<> {
         let is_archive = matches!(self.stored, Stored::Archive { .. });
         (self.is_successor.then_some(self.time), self.index, is_archive)
+    }
+
+    pub(crate) fn is_backup(&self, meta: &BackupMeta) -> bool {
+        matches!(&self.stored, Stored::Backup { name } if *name == meta.name)
     }
 
     /// Whether `source` is this data. Two histories use the same indexes, so a higher one proves nothing.
@@ -197,61 +208,135 @@ impl Ahead {
 pub(crate) fn undecided(spec: &Spec, position: &LogPosition) -> Option<Ahead> {
     let dir = spec.backup.dir.as_path();
     let mut records = Records::read(dir, position.incarnation?);
-    let backups = local_backups(dir);
-    if !records.needs_decision() && backup_ahead(spec, &backups, &records, position).is_none() {
+    let host = identity(spec, position);
+    let backups = of_own_past(&host, &local_backups(dir));
+    if host.is_clone() || (!records.needs_decision() && backup_ahead(spec, &backups, &records, position).is_none()) {
         return None;
     }
 
     // The records are updated in memory first, so a full disk hides nothing.
     if let Ok(mut member) = connect(spec) {
-        let _ = compare_revisions(spec, &backups, &mut member, &mut records);
+        let _ = compare_revisions(spec, &host, &backups, &mut member, &mut records);
     }
     records.finding(position.storage_prefix())
+}
+
+/// Like [`undecided`], after a comparison with all that `repository` lists. Also returns what shows a clone there.
+pub(crate) fn undecided_in(
+    spec: &Spec,
+    repository: BackupRepository<'_>,
+) -> Result<(Option<Ahead>, Option<CloneSign>), BackupError> {
+    let position = connect(spec)?.position()?;
+    let Some(incarnation) = position.incarnation else {
+        return Ok((None, None));
+    };
+    let host = identity(spec, &position);
+    let repository = repository.seen_by(&host);
+    let stored = repository.incarnation(position.storage_prefix())?;
+    let sign = host.clone_sign(&stored.all_metas(), UnixTime::now());
+    if sign == Some(CloneSign::IsClone) {
+        return Ok((None, sign));
+    }
+
+    // The records are updated in memory first, so a full disk hides nothing.
+    let mut records = Records::read(repository.directory, incarnation);
+    let fetched = records.fetch(repository.settings);
+    let result = check_listings(spec, &host, &repository, &stored, &mut records);
+    match records.undecided() {
+        Some(ahead) => Ok((Some(ahead.clone()), sign)),
+        None => fetched.and(result).map(|()| (None, sign)),
+    }
+}
+
+/// Like [`undecided_in`] for a job, which also passes a finding on to the bucket.
+pub(super) fn check_and_exchange(local: LocalBackups<'_>, output: &Output) -> Result<Option<Ahead>, BackupError> {
+    let LocalBackups { spec, dir, state } = local;
+    let position = connect(spec)?.position()?;
+    let Some(incarnation) = position.incarnation else {
+        return Ok(None);
+    };
+    let host = HostIdentity::new(spec, Some(&position), spec.data_dir.as_path(), state);
+    let repository = BackupRepository::open(&spec.backup, dir, output.bar("backup"))?.seen_by(&host);
+    let stored = repository.incarnation(position.storage_prefix())?;
+
+    let mut records = Records::read(dir, incarnation);
+    check_listings(spec, &host, &repository, &stored, &mut records)?;
+    if records.undecided().is_some() {
+        exchange(&mut records, &spec.backup, &host)?;
+    }
+    Ok(records.undecided().cloned())
 }
 
 /// Compares the member with the backups in `dir` and with those `in_bucket`, and records what is ahead of it. Unlike
 /// [`undecided`], this also finds a backup whose revision the cluster has passed.
 pub(super) fn check_backups(
     spec: &Spec,
+    host: &HostIdentity,
     dir: &Path,
     in_bucket: &[BackupMeta],
     member: &mut MemberClient,
     records: &mut Records,
 ) -> Result<(), BackupError> {
-    let backups = [&local_backups(dir), in_bucket].concat();
-    if member.status()?.leader_id.is_none() {
+    let listed = [&local_backups(dir), in_bucket].concat();
+    if member.status()?.leader_id.is_none() || host.is_clone() {
         return Ok(());
     }
-    let position = compare_revisions(spec, &backups, member, records)?;
+    let backups = of_own_past(host, &listed);
+    let position = compare_revisions(spec, host, &backups, member, records)?;
 
-    let is_open = |meta: &&BackupMeta| {
-        meta.storage_prefix() == position.storage_prefix() && !records.is_decided(meta.unix_seconds())
-    };
-    let last = backups.iter().filter(is_open).max_by_key(|meta| meta.unix_seconds());
-    if let Some(last) = last
-        && records.undecided().is_none()
-        && has_other_history(last, member)
+    // The last backup may be one that the host has made since a rollback, while it could not reach the bucket.
+    let terms = terms::read(&host.data);
+    let open =
+        Vec::from_iter(backups.iter().filter(|meta| {
+            meta.storage_prefix() == position.storage_prefix() && !records.is_decided(meta.unix_seconds())
+        }));
+    let rewritten = open
+        .iter()
+        .filter(|meta| is_rewritten_from(meta, meta.usable_from(), &terms));
+    let suspects = [
+        rewritten.max_by_key(|meta| meta.revision),
+        open.iter().max_by_key(|meta| meta.unix_seconds()),
+    ];
+    if records.undecided().is_none()
+        && let Some(lost) = suspects
+            .into_iter()
+            .flatten()
+            .find(|meta| has_other_history(meta, &terms, member))
     {
-        records.add(Ahead::of_backup(last, position.storage_prefix(), position.now))?;
+        records.add(finding_of(spec, host, lost, &position))?;
+        adopt_decision(member, records)?;
+    }
+
+    let replacement = host.possible_replacement(&Vec::from_iter(&listed), server_start(spec));
+    if let Some((meta, began)) = replacement
+        && !records.is_decided(began.0)
+        && records.undecided().is_none()
+    {
+        records.add(Ahead {
+            is_of_copy: true,
+            ..Ahead::of_backup(meta, position.storage_prefix(), position.now)
+        })?;
         adopt_decision(member, records)?;
     }
     Ok(())
 }
 
-/// Like [`check_backups`], with all that `repository` lists for the member's incarnation, so that a recovery does not
-/// depend on the archiver or on a backup run.
+/// Like [`check_backups`], with all that `repository` has `stored` for the member's incarnation, so that the result does
+/// not depend on the archiver or on a backup run.
 pub(crate) fn check_listings(
     spec: &Spec,
+    host: &HostIdentity,
     repository: &BackupRepository<'_>,
+    stored: &Incarnation,
     records: &mut Records,
 ) -> Result<(), BackupError> {
     let mut member = connect(spec)?;
-    if member.status()?.leader_id.is_none() {
-        return Ok(());
+    let status = member.status()?;
+    if status.leader_id.is_none() || status.is_learner {
+        return check_other_stores(spec, repository, &mut member, records);
     }
-    let stored = repository.incarnation(member.position()?.storage_prefix())?;
-    let backups: Vec<BackupMeta> = stored.bases.iter().map(|base| base.meta.clone()).collect();
-    check_backups(spec, repository.directory, &backups, &mut member, records)?;
+    let backups = Vec::from_iter(stored.all_metas().into_iter().cloned());
+    check_backups(spec, host, repository.directory, &backups, &mut member, records)?;
 
     check_other_stores(spec, repository, &mut member, records)?;
 
@@ -309,12 +394,22 @@ pub(crate) fn check_new_store(spec: &Spec) -> Option<Ahead> {
 /// Records that the operator wants the empty store of this host's member, whatever the backups have.
 pub(crate) fn keep_new_store(spec: &Spec) -> Result<(), BackupError> {
     let dir = spec.backup.dir.as_path();
-    if (!local_backups(dir).is_empty() || other_stores::is_question_open())
+    if !local_backups(dir).is_empty()
         && let Some(incarnation) = connect(spec)?.position()?.incarnation
     {
         Records::read(dir, incarnation).keep(clock::unix_seconds())?;
     }
     Ok(())
+}
+
+/// Exchanges `records` with the bucket. A host that may be a clone only reads there, so that it cannot tell its original
+/// that writes are lost, nor give them up.
+pub(crate) fn exchange(records: &mut Records, settings: &Backup, host: &HostIdentity) -> Result<(), BackupError> {
+    if host.may_be_clone() {
+        records.fetch(settings)
+    } else {
+        records.share(settings)
+    }
 }
 
 /// Passes the decision in `records` to the other hosts of the cluster.
@@ -340,6 +435,45 @@ pub(super) fn connect(spec: &Spec) -> Result<MemberClient, MemberError> {
     MemberClient::connect_for_probe(&MemberAddress::local(spec), MEMBER_TIMEOUT)
 }
 
+/// Since when the member's server has run without a break.
+pub(super) fn server_start(spec: &Spec) -> Option<UnixTime> {
+    MemberMetrics::scrape(&MemberAddress::local(spec))
+        .process_start_time()
+        .map(UnixTime)
+}
+
+fn identity(spec: &Spec, position: &LogPosition) -> HostIdentity {
+    HostIdentity::new(
+        spec,
+        Some(position),
+        spec.data_dir.as_path(),
+        paths::MAINTENANCE_DIR.as_ref(),
+    )
+}
+
+/// Those of `listed` that the member should have continued.
+pub(super) fn of_own_past(host: &HostIdentity, listed: &[BackupMeta]) -> Vec<BackupMeta> {
+    let metas = Vec::from_iter(listed);
+    let owners = host.owners(&metas, Place::Shared);
+    let is_own = |meta: &&BackupMeta| match owners.whose(Some(meta)) {
+        Owner::ThisHost | Owner::Peer | Owner::BeforeMove => true,
+        Owner::Namesake => !owners.is_of_other_machine(meta),
+        Owner::OtherStore | Owner::Clone | Owner::Original | Owner::Unknown => false,
+    };
+    listed.iter().filter(is_own).cloned().collect()
+}
+
+/// A backup that another server has made under this host's ID, while this one ran without a break, is not from its past.
+fn finding_of(spec: &Spec, host: &HostIdentity, meta: &BackupMeta, position: &LogPosition) -> Ahead {
+    let starts = server_start(spec).zip(meta.machine().and_then(|machine| machine.server_start));
+    let is_concurrent =
+        |(own, its): (UnixTime, UnixTime)| own != its && (own.next()..=UnixTime::now()).contains(&meta.started());
+    Ahead {
+        is_of_copy: host.has_id_of(meta) && starts.is_some_and(is_concurrent),
+        ..Ahead::of_backup(meta, position.storage_prefix(), position.now)
+    }
+}
+
 fn local_backups(dir: &Path) -> Vec<BackupMeta> {
     let backups = super::list(dir).unwrap_or_default();
     backups.iter().filter_map(BackupInfo::verified_meta).cloned().collect()
@@ -347,6 +481,7 @@ fn local_backups(dir: &Path) -> Vec<BackupMeta> {
 
 fn compare_revisions(
     spec: &Spec,
+    host: &HostIdentity,
     backups: &[BackupMeta],
     member: &mut MemberClient,
     records: &mut Records,
@@ -356,7 +491,7 @@ fn compare_revisions(
     let position = member.position()?;
 
     let added = match backup_ahead(spec, backups, records, &position) {
-        Some(meta) => records.add(Ahead::of_backup(meta, position.storage_prefix(), position.now)),
+        Some(meta) => records.add(finding_of(spec, host, meta, &position)),
         None => Ok(()),
     };
     adopt_decision(member, records).and(added)?;
@@ -416,18 +551,21 @@ fn has_started_empty(spec: &Spec, position: &LogPosition) -> bool {
     position.revision <= 1 || position.cluster_id == cluster_id_from_flags(&members, spec.token.as_str())
 }
 
-/// Whether the member has overwritten the backup's last entry. That is unknown once its log no longer has the entry.
-fn has_other_history(meta: &BackupMeta, member: &mut MemberClient) -> bool {
-    let Some(LogIndex(index @ 1..)) = meta.log_index else {
-        return false;
-    };
-    let message = member.log(index - 1, 0).and_then(|mut log| log.next(MEMBER_TIMEOUT));
-    let moments = message.map(|message| message.moments).unwrap_or_default();
-    let written_at = match moments.first() {
-        Some(moment) if moment.after_index < index => UnixTime(moment.second.cast_unsigned()),
-        _ => return false,
-    };
-    if written_at < meta.usable_from() {
+/// Whether the member has written a revision of the backup at `time` or later.
+fn is_rewritten_from(meta: &BackupMeta, time: UnixTime, terms: &[TermWrites]) -> bool {
+    let (revision, time) = (meta.revision, time.0.saturating_sub(1));
+    terms::has_rewritten(terms, Moment { revision, time })
+}
+
+/// Whether the member has overwritten the backup's last entry. `terms` still show that once its log lacks the entry.
+fn has_other_history(meta: &BackupMeta, terms: &[TermWrites], member: &mut MemberClient) -> bool {
+    let written_at = meta.log_index.filter(|index| index.0 > 0).and_then(|LogIndex(index)| {
+        let message = member.log(index - 1, 0).and_then(|mut log| log.next(MEMBER_TIMEOUT));
+        let moment = *message.ok()?.moments.first()?;
+        (moment.after_index < index).then(|| UnixTime(moment.second.cast_unsigned()))
+    });
+    let is_written_from = |time| written_at >= Some(time) || is_rewritten_from(meta, time, terms);
+    if !is_written_from(meta.usable_from()) {
         return false;
     }
 
@@ -435,6 +573,6 @@ fn has_other_history(meta: &BackupMeta, member: &mut MemberClient) -> bool {
     let saved = meta.key_hash;
     match member.hash_kv(saved.revision.cast_signed(), HASH_TIMEOUT) {
         Ok((hash, compacted)) if compacted == saved.compact_revision => hash != saved.hash,
-        _ => written_at > meta.usable_from() + SKEW_MAX,
+        _ => is_written_from(meta.usable_from() + SKEW_MAX),
     }
 }

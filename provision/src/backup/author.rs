@@ -5,7 +5,8 @@ use std::path::Path;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::BackupError;
+use super::machine::{Machine, MachineRecord};
+use super::{BackupError, UnixTime};
 use crate::config::Spec;
 use crate::host::file_error;
 use crate::host::maintenance::runs::write_state_file;
@@ -23,6 +24,10 @@ pub(crate) struct Author {
     pub(crate) name: String,
     /// It outlasts a change of the name, and is safe to use in a file name.
     pub(crate) id: String,
+    /// Tells a clone from its original, which have the same ID. Absent from releases up to 0.5.0, and if the host could
+    /// not read its record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) machine: Option<Machine>,
 }
 
 impl Author {
@@ -32,7 +37,12 @@ impl Author {
         let random = std::fs::read_to_string(state.join(RANDOM_FILE)).unwrap_or_else(|_| name.clone());
         let machine = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
         let hash = Sha256Hex::of(format!("{machine}{random}").as_bytes());
+        let record = MachineRecord::read(state).map(|record| match record {
+            Some(record) => record.on_this_machine(&name, UnixTime::now()),
+            None => MachineRecord::new(&name),
+        });
         Author {
+            machine: record.ok().map(|record| record.machine),
             name,
             id: hash.as_str()[..ID_DIGITS].to_owned(),
         }
@@ -40,10 +50,14 @@ impl Author {
 
     /// Does nothing if the host has its ID. The caller holds the maintenance lock.
     pub(super) fn create_id(state: &Path) -> Result<(), BackupError> {
-        let path = state.join(RANDOM_FILE);
-        if std::fs::read_to_string(&path).is_ok_and(|text| text.ends_with('\n')) {
+        if std::fs::read_to_string(state.join(RANDOM_FILE)).is_ok_and(|text| text.ends_with('\n')) {
             return Ok(());
         }
+        Author::replace_id(state)
+    }
+
+    pub(super) fn replace_id(state: &Path) -> Result<(), BackupError> {
+        let path = state.join(RANDOM_FILE);
         let random = getrandom::u64()
             .map_err(|error| file_error("create", path.display())(std::io::Error::other(error.to_string())))?;
         Ok(write_state_file(&path, format!("{random:016x}\n").as_bytes())?)

@@ -155,7 +155,8 @@ impl LocalBackups<'_> {
 
     /// The first part that is not empty. Each of `ends` has the time and the name of the backup at which one ends.
     fn first_part<'n>(&self, ends: impl IntoIterator<Item = (UnixTime, &'n str)>) -> Result<Option<Part>, BackupError> {
-        if !self.has_default_archive() {
+        // The archive of a clone is its original's.
+        if !self.has_default_archive() || self.host().is_clone() {
             return Ok(None);
         }
         let repository = BackupRepository::open(&self.spec.backup, self.dir, ProgressLine::new(PHASE, false))?;

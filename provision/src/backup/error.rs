@@ -45,9 +45,13 @@ pub(crate) enum BackupError {
     Unreadable { backup: String, why: String },
     #[error(
         "the backup was saved, but a restore would prefer the earlier backup {0} in the bucket, which is ahead of this \
-         cluster. A copy of the data directory uses the same bucket, or the data directory was rolled back"
+         cluster. The data was rolled back, or this or another machine is a clone"
     )]
     OtherHistory(String),
+    #[error("this machine is a clone, and leaves the log archive to its original")]
+    IsClone,
+    #[error("a clone of this machine, or its replacement, has taken the log archive over, and still writes it")]
+    ArchiveTakenOver,
     #[error("{0} has a wrong checksum: it is damaged, or from another cluster")]
     SegmentChecksum(String),
     #[error("{0} was removed meanwhile")]
@@ -87,6 +91,8 @@ impl Failure for BackupError {
             | BackupError::SegmentRemoved(_)
             | BackupError::NoTimestamps
             | BackupError::NewIncarnation
+            | BackupError::IsClone
+            | BackupError::ArchiveTakenOver
             | BackupError::NameTaken { .. } => ErrorKind::RefusedForSafety,
             BackupError::Member(_)
             | BackupError::CompactedMeanwhile
@@ -150,13 +156,9 @@ impl Failure for BackupError {
                 "create another one",
                 shell_command!["provision", "backup", "create"],
             )],
-            BackupError::OtherHistory(_) => vec![
-                Hint::run("after a rollback", shell_command!["provision", "recover"]),
-                Hint::text(
-                    "for a copy, give this cluster another prefix in backup.remote, and make a backup; see \"Copies of a \
-                 data directory\" in the manual",
-                ),
-            ],
+            BackupError::OtherHistory(_) | BackupError::IsClone | BackupError::ArchiveTakenOver => {
+                vec![Hint::run("see", shell_command!["provision", "status"])]
+            }
             BackupError::SegmentChecksum(_) => vec![Hint::run(
                 "move it away; this then shows what can be restored without it",
                 shell_command!["provision", "backup", "list"],

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::catalog::{Division, HostIdentity};
+use super::catalog::{Division, HostIdentity, Place};
 use super::snapshot::{self, PART, remove_tree};
 use super::{Author, BackupError, BackupInfo, BackupName};
 use crate::config::{Spec, StoragePrefix};
@@ -29,7 +29,7 @@ pub(super) fn scratch_path(dir: &Path, author: &Author) -> PathBuf {
 
 /// The CA in this host's newest backup. `None` if that is unknown.
 pub(crate) fn recorded_ca(spec: &Spec) -> Option<RecordedCa> {
-    let backups = LocalBackups::configured(spec).own_or_named().ok()?;
+    let backups = LocalBackups::configured(spec).relied_on().ok()?;
     let newest = backups.iter().rev().find_map(BackupInfo::verified_meta)?;
     Some(RecordedCa {
         fingerprint: newest.ca_fingerprint.clone()?,
@@ -60,7 +60,7 @@ impl<'a> LocalBackups<'a> {
     }
 
     pub(super) fn divide(&self) -> Result<Division, BackupError> {
-        Ok(self.host().divide(&snapshot::list(self.dir)?))
+        Ok(self.host().divide(&snapshot::list(self.dir)?, Place::of_dir(self.dir)))
     }
 
     /// This host's backups, the newest last.
@@ -68,23 +68,14 @@ impl<'a> LocalBackups<'a> {
         Ok(self.divide()?.own)
     }
 
-    /// Like [`LocalBackups::own`], for reading only. A reinstalled host gets those with its cluster's name.
-    pub(crate) fn own_or_named(&self) -> Result<Vec<BackupInfo>, BackupError> {
-        let Division { own, others, .. } = self.divide()?;
-        if !own.is_empty() || !self.host().is_new() {
-            return Ok(own);
-        }
-        let mut others = self.host().possibly_own(&others);
-        others.retain(|backup| {
-            let name = backup.meta.as_ref().and_then(|meta| meta.cluster_name.as_ref());
-            name.is_none_or(|name| name == self.spec.token.as_str())
-        });
-        Ok(others)
+    /// The backups that this host would restore, the newest last. A job may read them, but remove only its own.
+    pub(crate) fn relied_on(&self) -> Result<Vec<BackupInfo>, BackupError> {
+        Ok(self.divide()?.relied_on)
     }
 
     /// The storage prefix of this host's newest verified backup.
     pub(crate) fn newest_store(&self) -> Result<Option<StoragePrefix>, BackupError> {
-        let backups = self.own_or_named()?;
+        let backups = self.relied_on()?;
         let newest = backups.iter().rev().find_map(BackupInfo::verified_meta);
         Ok(newest.map(super::BackupMeta::storage_prefix))
     }

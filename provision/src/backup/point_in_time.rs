@@ -7,10 +7,11 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::backup::LocalBackups;
+use crate::backup::ahead::Records;
 use crate::backup::archive::{DownloadError, Segment};
-use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Lineage, RestorePlan};
+use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Incarnation, Lineage, RestorePlan};
 use crate::backup::numbers::to_seconds;
-use crate::backup::{self, BackupError, BackupMeta, ScratchDir, UnixTime, archive, catalog};
+use crate::backup::{self, BackupError, BackupMeta, ScratchDir, UnixTime, archive, catalog, clone_check};
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ByteSize, Spec, StoragePrefix};
@@ -103,9 +104,10 @@ impl<'a> Recovery<'a> {
         test_paths: &TestPaths,
         output: &'a Output,
     ) -> Result<Recovery<'a>, BackupError> {
+        let host = HostIdentity::query(spec, data, &test_paths.state_dir);
         Ok(Recovery {
-            repository: BackupRepository::open(&spec.backup, directory, output.bar(PHASE))?,
-            host: HostIdentity::query(spec, data, &test_paths.state_dir),
+            repository: BackupRepository::open(&spec.backup, directory, output.bar(PHASE))?.seen_by(&host),
+            host,
             name: spec.token.as_str(),
             data,
             space: None,
@@ -156,9 +158,16 @@ impl<'a> Recovery<'a> {
             _ => self.named_lineage(selection)?,
         };
         if !selection.is_named() && !suffices(&lineage) && !self.has_data(&lineage) {
-            match &catalog::candidates(&repository.incarnations()?, self.name)[..] {
-                [] => {}
-                [only] => lineage = repository.lineage_of(only.id)?,
+            let all = repository.incarnations()?;
+            match &catalog::candidates(&self.host.possible_stores(&all), self.name)[..] {
+                [] if lineage.newest_backup().is_some() => {}
+                [] => {
+                    if let others @ [_, ..] = &catalog::candidates(&all, self.name)[..] {
+                        return Err(self.of_other_hosts("no backup is from this host", others));
+                    }
+                }
+                [only] if self.host.may_take(only) => lineage = repository.lineage_of(only.id)?,
+                [only] => return Err(self.of_other_hosts("another host has continued this store", &[only])),
                 several => {
                     return Err(CommandError::usage(format!(
                         "{} has backups of several clusters:{}",
@@ -171,6 +180,14 @@ impl<'a> Recovery<'a> {
                     ))
                     .hint(Hint::text("name the backup, or the cluster with --from-cluster")));
                 }
+            }
+        }
+
+        // The backup of a clone is restored only by its name, and only with the clone's own part of the archive.
+        for incarnation in &mut lineage.incarnations {
+            let mut copies = incarnation.of_copies.iter().map(|base| &base.meta);
+            if let Some(named) = copies.find(|meta| Some(meta.name.as_str()) == selection.backup) {
+                *incarnation = repository.incarnation_of(named)?;
             }
         }
         lineage.retain_bases(|base| {
@@ -188,8 +205,14 @@ impl<'a> Recovery<'a> {
         if let Some(name) = selection.backup {
             let mut with_backup = Vec::new();
             for id in ids {
-                let bases = self.repository.incarnation(id)?.bases;
-                with_backup.extend(bases.iter().any(|it| it.meta.name == name).then_some(id));
+                let incarnation = self.repository.incarnation(id)?;
+                with_backup.extend(
+                    incarnation
+                        .all_metas()
+                        .iter()
+                        .any(|meta| meta.name == name)
+                        .then_some(id),
+                );
             }
             ids = with_backup;
         }
@@ -260,6 +283,46 @@ impl<'a> Recovery<'a> {
             .hint(Hint::text("name a backup, or a cluster with --from-cluster"))
     }
 
+    /// The error for `stores` that have this cluster's name, but that this host takes only on request.
+    fn of_other_hosts(&self, why: &str, stores: &[&Incarnation]) -> CommandError {
+        let take = |store: &&Incarnation| {
+            let author = store.newest_backup().and_then(|base| base.meta.host.as_ref());
+            let name = author.map_or("that host", |author| author.name.as_str());
+            let command = shell_command!["provision", "recover", "--from-cluster", store.id];
+            Hint::run(format!("if this host is to replace {name}, and take its data"), command)
+        };
+        let stores_text = catalog::describe(stores.iter().copied());
+        CommandError::refused(format!("{why}, so nothing was restored:{stores_text}"))
+            .with_hints(stores.iter().map(take))
+    }
+
+    /// Refuses the data of another host, which may have the same names as this one, or be a clone of it.
+    fn check_owner(&self, store: &Incarnation) -> Result<(), CommandError> {
+        if !self.host.may_take(store) {
+            return Err(self.of_other_hosts("the newest backup is from another host", &[store]));
+        }
+        let repository = &self.repository;
+        if self.host.shares_only_names_with(store)
+            && clone_check::is_written(repository.settings, &repository.storage(store.id)?, self.output)?
+        {
+            return Err(self.of_other_hosts("another machine with this host's name still runs that store", &[store]));
+        }
+
+        let Some(incarnation) = store.id.incarnation else {
+            return Ok(());
+        };
+        let mut records = Records::read(repository.directory, incarnation);
+        // A plan may run where the records cannot be stored. They are then still in memory.
+        let _ = records.fetch(repository.settings);
+        match records.undecided() {
+            Some(ahead) if ahead.is_of_copy && store.bases.iter().any(|base| ahead.is_backup(&base.meta)) => Err(self
+                .ambiguous(&format!(
+                    "a clone has stored backups beside those of its original ({ahead})"
+                ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Refuses a backup of a cluster with another name, unless this host's member belongs to that cluster.
     fn check_name(&self, base: &BackupMeta) -> Result<(), CommandError> {
         match &base.cluster_name {
@@ -277,19 +340,13 @@ impl<'a> Recovery<'a> {
         let Some(chosen) = all.iter().find(|it| it.id == base.storage_prefix()) else {
             return Err(self.ambiguous(&format!("{} was removed meanwhile", base.name)));
         };
-        if let Some(rival) = catalog::rivals(&all, self.name, lineage, chosen).last() {
+        self.check_owner(chosen)?;
+        let possible = self.host.possible_stores(&all);
+        if let Some(rival) = catalog::rivals(&possible, self.name, lineage, chosen).last() {
             return Err(self.ambiguous(&format!(
                 "both {} and {} may have the data of {}",
                 chosen.id, rival.id, self.name
             )));
-        }
-        let is_local = chosen.bases.iter().all(|base| base.remote.is_none());
-        if let Some(author) = base.host.as_ref().filter(|author| author.name != self.host.author.name)
-            && is_local
-            && self.host.is_new()
-        {
-            let text = format!("{} was made by {}, not by this host", base.name, author.name);
-            self.output.log(StepStatus::Warning, PHASE, &text, json!({}));
         }
         match chosen.better_than(base) {
             Some(other) if !has_log => {
@@ -325,7 +382,12 @@ impl<'a> Recovery<'a> {
         let plan = plan.map_err(|(why, hints)| self.no_backup_error(why, &lineage).with_hints(hints))?;
         match target {
             _ if selection.is_named() => {}
-            RestoreTarget::Second(_) => self.check_name(&plan.base.meta)?,
+            RestoreTarget::Second(_) => {
+                self.check_name(&plan.base.meta)?;
+                if let Some(store) = lineage.incarnations.last().filter(|_| self.host.is_new()) {
+                    self.check_owner(store)?;
+                }
+            }
             RestoreTarget::Latest => self.check_newest(&lineage, &plan.base.meta, !plan.segments.is_empty())?,
         }
         if plan.segments.iter().any(|it| it.legacy_term.is_some()) {

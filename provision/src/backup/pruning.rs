@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::json;
 
 use super::ahead::Records;
-use super::catalog::{BackupRepository, HostIdentity, Incarnation};
+use super::catalog::{BackupRepository, HostIdentity, Incarnation, Owner, Place};
 use super::retention::{self, Expired, Policy, Protection, PrunePlan, Quality};
 use super::store::StoreError;
 use super::{
@@ -53,8 +53,11 @@ fn observe_dir(
     for name in qualities(&local.bases_among(&own)).into_keys() {
         backups.insert(name, Quality::ArchiveBase);
     }
-    for name in qualities(&snapshot::list(dir)?).into_keys() {
-        backups.entry(name).or_insert(Quality::Foreign);
+    for (name, quality) in qualities(&snapshot::list(dir)?) {
+        let is_unreadable = quality == Quality::Unreadable;
+        backups
+            .entry(name)
+            .or_insert(if is_unreadable { quality } else { Quality::Foreign });
     }
 
     let mut policy = Policy::new(retention, read_clock(local).1);
@@ -62,7 +65,8 @@ fn observe_dir(
 
     // An archive in a bucket has its base backups there.
     if is_archived(spec, dir) && spec.backup.remote.is_none() {
-        let repository = BackupRepository::open(&spec.backup, dir, ProgressLine::new(PHASE, false))?;
+        let repository =
+            BackupRepository::open(&spec.backup, dir, ProgressLine::new(PHASE, false))?.seen_by(&local.host());
         let metas = own.iter().filter_map(BackupInfo::verified_meta);
         for id in BTreeSet::from_iter(metas.map(BackupMeta::storage_prefix)) {
             let needed = needed_by_archive(spec, &repository.incarnation(id)?);
@@ -129,23 +133,32 @@ pub(super) fn prune_dir(local: LocalBackups<'_>, output: &Output) -> Result<Vec<
 
 /// Why each backup of the incarnation `id` stays in the bucket.
 pub(super) fn plan_for_bucket(
-    spec: &Spec,
-    dir: &Path,
+    local: LocalBackups<'_>,
     id: StoragePrefix,
     output: &Output,
 ) -> Result<PrunePlan, BackupError> {
-    let repository = BackupRepository::open(&spec.backup, dir, output.bar(PHASE))?;
+    let LocalBackups { spec, dir, state } = local;
+    let mut host = HostIdentity::query(spec, spec.data_dir.as_path(), state);
+    host.running = Some(id);
+    let repository = BackupRepository::open(&spec.backup, dir, output.bar(PHASE))?.seen_by(&host);
     let Some(remote) = &repository.remote else {
         return Ok(PrunePlan::default());
     };
 
     let mut backups = BTreeMap::new();
-    for backup in remote.list(Some(id))? {
+    let listed = remote.list(Some(id))?;
+    let metas = Vec::from_iter(listed.iter().flat_map(|backup| &backup.meta));
+    let owners = host.owners(&metas, Place::Shared);
+    for backup in &listed {
+        // The members of a cluster share one retention in the bucket. An upload without metadata has been abandoned.
+        let is_own = matches!(owners.whose(backup.meta.as_ref()), Owner::ThisHost | Owner::Peer);
         let quality = if backup.is_complete && backup.meta.is_none() {
             let why = backup.unreadable.as_deref().unwrap_or("it has no metadata");
             let text = format!("{} stays in the remote, because it cannot be read: {why}", backup.name);
             output.log(StepStatus::Warning, PHASE, &text, json!({ "name": backup.name }));
             Quality::Unreadable
+        } else if backup.meta.is_some() && !is_own {
+            Quality::Foreign
         } else if backup.verified {
             Quality::of(backup.meta.as_ref())
         } else {
@@ -164,7 +177,7 @@ pub(super) fn plan_for_bucket(
         // A read may fail only in this second listing, which then misses the base of the archive.
         let is_seen = |name: &BackupName| incarnation.bases.iter().any(|base| base.meta.name == name.to_string());
         for (name, quality) in &mut backups {
-            if *quality != Quality::Invalid && !is_seen(name) {
+            if !matches!(quality, Quality::Invalid | Quality::Foreign) && !is_seen(name) {
                 *quality = Quality::Unreadable;
             }
         }
@@ -181,15 +194,14 @@ pub(super) fn plan_for_bucket(
 
 /// Prunes the backups of the incarnation `id`, and returns their names.
 pub(super) fn prune_bucket(
-    spec: &Spec,
-    dir: &Path,
+    local: LocalBackups<'_>,
     id: StoragePrefix,
     output: &Output,
 ) -> Result<Vec<String>, BackupError> {
-    let Some(remote) = &spec.backup.remote else {
+    let Some(remote) = &local.spec.backup.remote else {
         return Ok(Vec::new());
     };
-    let expired = plan_for_bucket(spec, dir, id, output)?.expired();
+    let expired = plan_for_bucket(local, id, output)?.expired();
 
     // A bucket may refuse deletes by design. The listing has shown that the credentials are valid.
     match RemoteBackups::open(remote, output.bar(PHASE))?.remove_expired(id, &expired) {

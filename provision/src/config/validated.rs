@@ -97,6 +97,10 @@ impl Spec {
         }
     }
 
+    pub(crate) fn has_default_token(&self) -> bool {
+        self.token == default_token()
+    }
+
     /// The client URL for connections from the same host.
     pub(crate) fn local_client(&self) -> HttpUrl {
         let first = &self.listen.client[0];

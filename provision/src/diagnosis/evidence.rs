@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::observation::Observed;
 use crate::applications::ManagedUser;
 use crate::backup::ahead::Ahead;
+use crate::backup::catalog::CloneSign;
 use crate::client::access::AccessState;
 
 /// Scripts read the names.
@@ -57,8 +58,11 @@ pub(crate) struct Evidence {
     pub(crate) operation: Option<String>,
     /// Whether the bucket has a verified backup of the member's store. `None` without a bucket.
     pub(crate) is_in_bucket: Option<Observed<bool>>,
-    /// The writes of another store of this name that the operator has not decided about.
+    /// The writes in the backups and the log archive that the member lacks, unless the operator has decided about them.
     pub(crate) other_store: Option<Observed<Option<Ahead>>>,
+    /// What shows that the store also runs on another machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) clone_sign: Option<CloneSign>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

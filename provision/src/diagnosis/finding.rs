@@ -18,6 +18,8 @@ pub(crate) enum State {
     TwoClusters,
     /// A member has committed entries that its leader lacked. Only the operator can choose between the two histories.
     Diverged,
+    /// This machine is a clone, or another one with a copy of its disk may have replaced it.
+    Cloned,
     /// The archive or a backup has writes that the serving cluster lacks, and the operator has not decided yet.
     RolledBack,
     DiskFull,

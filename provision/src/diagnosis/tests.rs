@@ -547,6 +547,7 @@ fn proven_host() -> Observation {
         operation: None,
         is_in_bucket: Some(Ok(true)),
         other_store: Some(Ok(None)),
+        clone_sign: None,
     });
     host
 }

@@ -155,6 +155,12 @@ fn storage_below(path: &Path, sys: &Path, stack: &DeviceStack) -> std::io::Resul
     })
 }
 
+/// Whether other machines may have the files of the directory `path` too. That is assumed if it cannot be examined.
+pub(crate) fn may_be_shared(path: &Path) -> bool {
+    let found = nix::sys::statfs::statfs(path).map(|found| filesystem(found.filesystem_type().0));
+    matches!(found, Ok(Filesystem::Network(_) | Filesystem::Fuse) | Err(_))
+}
+
 fn filesystem(magic: i64) -> Filesystem {
     match magic {
         0xef53 => Filesystem::InPlace("ext4"),

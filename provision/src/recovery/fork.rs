@@ -6,6 +6,7 @@
 //! | A recovery ran beside members that were only cut off. | two clusters | a cluster ID |
 //! | A majority of the disks was rolled back. | two groups of members | the hosts of a group |
 //! | All disks were rolled back, the store has started empty, or it has returned after a recovery. | the members, and the stored data | the cluster ID, or `backups` |
+//! | Another machine with a copy of the disk has made backups. | the members, and the copy's backups | `backups` |
 
 use std::fmt;
 
@@ -40,6 +41,7 @@ enum Cause {
     ClusterRolledBack,
     StartedEmpty,
     FormerCluster,
+    Cloned,
 }
 
 /// One of the histories.
@@ -224,7 +226,10 @@ impl Fork {
             stored: Some((host, ahead.clone())),
             ..Side::default()
         };
-        let (cause, common) = if ahead.origin == ahead.serving {
+        let (cause, common) = if ahead.is_of_copy {
+            "the other machine's backups".clone_into(&mut stored.name);
+            (Cause::Cloned, None)
+        } else if ahead.origin == ahead.serving {
             let common = terms::last_before(serving.terms(comparison), ahead.time);
             serving.count_from(common.map(|common| common.revision));
             stored.count_from(common.map(|common| common.revision));
@@ -283,6 +288,15 @@ impl Fork {
         };
 
         let [first, second] = &self.sides;
+        if self.cause == Cause::Cloned {
+            return CommandError::refused(format!("there are two histories, because {self}"))
+                .hint(Hint::text(
+                    "if the other machine is a clone, stop it, or follow provision status there",
+                ))
+                .hint(keep(first, second))
+                .hint(Hint::text("if it has replaced this machine, switch this one off"));
+        }
+
         let is_partial = self.common.is_none() && situation.file.is_none() && situation.members.len() > 1;
         let compare = Hint::run(
             "to compare all hosts",
@@ -301,7 +315,12 @@ impl fmt::Display for Fork {
         formatter.write_str(match self.cause {
             Cause::TwoClusters => "the hosts have the data of two clusters.",
             Cause::MembersRolledBack => "some members were rolled back, and have continued without the others.",
-            Cause::ClusterRolledBack => "the cluster was rolled back.",
+            Cause::ClusterRolledBack => {
+                "the cluster was rolled back, or one of two machines with these backups is a clone of the other."
+            }
+            Cause::Cloned => {
+                "another machine runs a copy of this store: a clone, or the machine to which it was moved."
+            }
             Cause::StartedEmpty => "the cluster has started empty.",
             Cause::FormerCluster => "a former cluster has returned after a recovery.",
         })?;

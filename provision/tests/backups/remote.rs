@@ -423,7 +423,7 @@ fn backup_fails_if_a_copy_of_the_data_directory_is_ahead_in_the_bucket() {
     member.fill(1, 10);
     host.backup("create", &[])
         .expect(9)
-        .expect_text("A copy of the data directory");
+        .expect_text("this or another machine is a clone");
     assert_eq!(store.objects("SHA256SUMS").len(), 2);
 }
 

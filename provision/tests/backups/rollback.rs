@@ -186,6 +186,29 @@ fn next_backup_finds_and_keeps_a_backup_that_the_cluster_has_passed() {
 }
 
 #[test]
+fn reverted_host_finds_the_bucket_ahead_although_it_has_passed_it_and_made_a_backup() {
+    let (dir, member) = single_member(1, 1);
+    let store = S3Server::plain();
+    let bucket = store.section(&credentials(dir.path(), SECRET), "");
+    let host = Host::for_member(&member, &format!("{KEEP_ONE}archive = {{ enabled = false }}\n{bucket}"));
+    let mut members = [member];
+    copy_disks(&mut members);
+    members[0].put("lost", "x");
+    back_up_and_prune(&host);
+    let name = host.names().remove(0);
+
+    std::fs::remove_dir_all(host.backups().join(&name)).expect("removed");
+    roll_back(&mut members);
+    let [member] = members;
+    member.fill(20, 3);
+    host.backup("create", &["--local"]).expect(0);
+    expect_finding(&host, &member, &format!("the backup {name} has writes"));
+
+    back_up_and_prune(&host);
+    assert_eq!(store.objects("SHA256SUMS").len(), 2);
+}
+
+#[test]
 #[ignore = "release tier"]
 fn decision_on_one_host_holds_for_the_others_and_for_later_restores() {
     let dir = tempfile::tempdir().expect("temporary directory");

@@ -57,7 +57,7 @@ fn reinstalled_host_never_gets_the_keys_of_another_store() {
     });
     let chosen = known.expect(4).result()["backup"].clone();
     assert!(chosen == *names[0] || chosen == *names[2], "{chosen}");
-    unknown.expect(3).expect_text("made by n2");
+    unknown.expect(8).expect_text("made by n2");
 }
 
 #[test]

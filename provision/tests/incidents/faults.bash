@@ -413,6 +413,34 @@ boot_clone() {
     wait_for_writes 10
 }
 
+# put_keys_locally NODE PREFIX COUNT: for a host whose certificate lacks its address.
+put_keys_locally() {
+    local number
+    wait_for_state active "$1" holdfast
+    for ((number = 0; number < $3; number++)); do
+        expect 0 "" "$1" holdfast put "$2$number" x
+    done
+}
+
+clone_becomes_a_store_of_its_own() {
+    local output
+    wait_for 'is a clone of' "$1" provision status
+    output=$(on "$1" provision status 2>&1) || true
+    matches "$output" 'systemctl stop holdfast.*provision recover-quorum' || fail "the clone has other advice: $output"
+    on "$1" systemctl stop holdfast
+    COMMAND_SECONDS=$ADVICE_SECONDS expect 0 "" "$1" provision recover-quorum --confirm "$CLUSTER_NAME"
+    expect 0 /test/0 "$1" holdfast get /test/0
+    wait_for 'any second from' "$1" provision status
+}
+
+lose_data_and_recover() {
+    pause_writer
+    once_archived stop_server "$1"
+    on "$1" find "$DATA" -mindepth 1 -delete
+    recover_on "$1" 0 . --confirm "$CLUSTER_NAME"
+    resume_writer
+}
+
 # ---- Signs of life, and two histories
 
 # recover_on NODE CODE PATTERNS [ARGUMENT...]: runs `recover` against the advice, without a terminal.

@@ -88,8 +88,6 @@ pub const LAST_REPAIR: &str = "/var/lib/provision/last_repair.json";
 pub const ARCHIVE_STATE: &str = "/var/lib/provision/maintenance/archive.json";
 /// The lock file that a maintenance command holds while it works.
 pub const MAINTENANCE_LOCK: &str = "/var/lib/provision/maintenance/lock";
-/// Exists while it is unknown whether a new store has replaced one that has backups.
-pub const OPEN_QUESTION: &str = "/var/lib/provision/maintenance/backups-not-listed";
 /// The lock file that a command holds while it changes the host.
 pub const HOST_LOCK: &str = "/run/provision/lock";
 

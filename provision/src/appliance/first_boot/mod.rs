@@ -50,7 +50,7 @@ use crate::backup::first_backup;
 use crate::checks::preflight;
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock;
-use crate::command::{CommandError, Hint, ShellCommand};
+use crate::command::{CommandError, ErrorKind, Hint, ShellCommand};
 use crate::config::{Cluster, Spec, TimeSpan, exposure};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
@@ -139,6 +139,11 @@ pub(crate) fn run(
     } else {
         become_member(global, &inputs, cluster_seed.as_ref(), &spec, output)
     };
+    // The unit is restarted after a failure, but not after a refusal. A bucket may come back without a person.
+    let result = result.map_err(|error| match error.downcast_ref::<store::BackupsUnlisted>() {
+        Some(_) => error.with_kind(ErrorKind::Failed),
+        None => error,
+    });
     match &result {
         Ok(Exit::Done) => {
             // Again, because the signing host may have been restarting.

@@ -1,13 +1,14 @@
 //! Which incarnations a host belongs to.
 
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::super::{Author, BackupError};
 use crate::client::{LogPosition, MemberAddress, MemberClient};
-use crate::config::{Spec, StoragePrefix};
+use crate::config::{Cluster, Spec, StoragePrefix};
 use crate::host::maintenance::runs::write_state_file;
-use crate::host::state_file;
+use crate::host::{remove_if_present, state_file};
 
 /// The file that lists this host's incarnations, in the maintenance state directory.
 const INCARNATIONS_FILE: &str = "incarnations.json";
@@ -29,6 +30,11 @@ pub(crate) struct HostIdentity {
     pub(crate) author: Author,
     /// `cluster.token`
     pub(super) cluster_name: String,
+    /// The names that the hosts of its store have; `None` if `cluster_name` is enough to identify the store.
+    pub(super) member_names: Option<BTreeSet<String>>,
+    pub(crate) is_single: bool,
+    /// The member's data directory.
+    pub(crate) data: PathBuf,
 }
 
 impl HostIdentity {
@@ -63,8 +69,29 @@ impl HostIdentity {
             recorded: recorded_incarnations(state),
             author: Author::of_host(spec, state),
             cluster_name: spec.token.as_str().to_owned(),
+            member_names: member_names(spec),
+            is_single: spec.cluster == Cluster::Single,
+            data: data.to_owned(),
         }
     }
+}
+
+/// The hosts of one image share any token, and unrelated clusters share the default one.
+fn member_names(spec: &Spec) -> Option<BTreeSet<String>> {
+    match &spec.cluster {
+        Cluster::Single => Some(BTreeSet::new()),
+        Cluster::Static {
+            members,
+            names_known: true,
+            ..
+        } if spec.has_default_token() => Some(members.iter().map(|member| member.name.to_string()).collect()),
+        _ => None,
+    }
+}
+
+pub(crate) fn forget_incarnations(state: &Path) -> Result<(), BackupError> {
+    remove_if_present(&state.join(INCARNATIONS_FILE))?;
+    Ok(())
 }
 
 /// The incarnations that this host has been part of. A missing or unreadable file yields an empty list, which only

@@ -36,6 +36,8 @@ pub(crate) struct Incarnation {
     /// local copy, the local copy comes last.
     pub(crate) bases: Vec<BaseBackup>,
     pub(crate) unusable: Vec<UnusableBackup>,
+    /// The verified backups of other machines with a copy of the host's disk. They are not in `bases`.
+    pub(crate) of_copies: Vec<BaseBackup>,
     /// The segment chains of the log archive, newest last.
     pub(crate) chains: Vec<SegmentChain>,
     /// When the next incarnation in the lineage started. Later times are restored from that successor.
@@ -84,6 +86,7 @@ impl Incarnation {
             id,
             bases,
             unusable: Vec::new(),
+            of_copies: Vec::new(),
             chains,
             replaced_at: None,
             horizon,
@@ -92,6 +95,15 @@ impl Incarnation {
 
     pub(super) fn metas(&self) -> impl DoubleEndedIterator<Item = &BackupMeta> {
         self.bases.iter().map(|base| &base.meta)
+    }
+
+    /// The verified backups, including those of copies.
+    pub(crate) fn all_metas(&self) -> Vec<&BackupMeta> {
+        self.bases
+            .iter()
+            .chain(&self.of_copies)
+            .map(|base| &base.meta)
+            .collect()
     }
 
     /// When it started. One that has neither a time in its ID nor a backup sorts after all others.

@@ -5,10 +5,13 @@
 //! predecessors. [`choice`] has the rules by which a restore selects an incarnation without being told.
 
 mod choice;
+mod copies;
 mod expiry;
 mod host;
 mod incarnation;
 mod ownership;
+#[cfg(test)]
+mod ownership_model_tests;
 mod restore_plan;
 #[cfg(test)]
 mod tests;
@@ -17,14 +20,18 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 pub(crate) use choice::{candidates, describe, rivals, successor};
-pub(crate) use host::{HostIdentity, record_incarnation, recorded_incarnations};
+pub(crate) use copies::CloneSign;
+pub(crate) use host::{HostIdentity, forget_incarnations, record_incarnation, recorded_incarnations};
 pub(crate) use incarnation::{BaseBackup, Incarnation, OVERLAP_MAX, UnusableBackup, start_of};
-pub(crate) use ownership::Division;
+pub(crate) use ownership::{Division, Owner, Place};
 pub(crate) use restore_plan::{RestorePlan, Unrestorable};
 
 use super::archive::{self, ArchiveStore, SegmentChain};
-use super::{BackupError, BackupInfo, BackupName, RemoteBackupInfo, RemoteBackups, TimeRange, UnixTime, numbers};
+use super::{
+    BackupError, BackupInfo, BackupMeta, BackupName, RemoteBackupInfo, RemoteBackups, TimeRange, UnixTime, numbers,
+};
 use crate::config::{Backup, StoragePrefix};
+use crate::host::device::may_be_shared;
 use crate::progress::ProgressLine;
 
 /// Where backups and log are stored: a directory, and optionally a bucket.
@@ -33,6 +40,14 @@ pub(crate) struct BackupRepository<'a> {
     pub(crate) directory: &'a Path,
     pub(crate) remote: Option<RemoteBackups<'a>>,
     local: Vec<BackupInfo>,
+    /// The host whose clones, or whose original, are left out of each incarnation.
+    viewer: Option<HostIdentity>,
+}
+
+impl Place {
+    pub(crate) fn of_dir(dir: &Path) -> Place {
+        if may_be_shared(dir) { Place::Shared } else { Place::Disk }
+    }
 }
 
 /// A sequence of incarnations in which each replaced the previous one.
@@ -59,43 +74,52 @@ impl<'a> BackupRepository<'a> {
             } else {
                 Vec::new()
             },
+            viewer: None,
         })
+    }
+
+    /// Leaves out what other machines with a copy of the disk of `host` have stored.
+    pub(crate) fn seen_by(mut self, host: &HostIdentity) -> BackupRepository<'a> {
+        self.viewer = Some(host.clone());
+        self
+    }
+
+    /// The verified backups in the directory, oldest first.
+    pub(crate) fn local_metas(&self) -> impl DoubleEndedIterator<Item = &BackupMeta> {
+        self.local.iter().filter_map(BackupInfo::verified_meta)
     }
 
     pub(crate) fn storage(&self, id: StoragePrefix) -> Result<ArchiveStore<'a>, BackupError> {
         archive::open(self.settings, self.directory, id)
     }
 
+    /// Whether the directory has a backup of `id`, which may be damaged.
+    pub(crate) fn has_local_files_of(&self, id: StoragePrefix) -> bool {
+        let mut metas = self.local.iter().flat_map(|backup| &backup.meta);
+        metas.any(|meta| meta.storage_prefix() == id)
+    }
+
     fn local_ids(&self) -> impl Iterator<Item = StoragePrefix> {
-        self.local
-            .iter()
-            .filter_map(BackupInfo::verified_meta)
-            .map(super::BackupMeta::storage_prefix)
+        self.local_metas().map(BackupMeta::storage_prefix)
     }
 
     /// The incarnations of the local backups that `host` has made or continues.
     pub(crate) fn own_ids(&self, host: &HostIdentity) -> BTreeSet<StoragePrefix> {
-        let own = host.divide(&self.local).own;
+        let own = host.divide(&self.local, Place::of_dir(self.directory)).own;
         let metas = own.iter().filter_map(BackupInfo::verified_meta);
-        metas.map(super::BackupMeta::storage_prefix).collect()
+        metas.map(BackupMeta::storage_prefix).collect()
     }
 
     /// A host that remembers no store gets those that it may have had, unless they cannot all be from one host.
     fn local_ids_of(&self, host: &HostIdentity) -> Result<BTreeSet<StoragePrefix>, BackupError> {
-        let own = self.own_ids(host);
-        if !own.is_empty() || !host.is_new() {
-            return Ok(own);
+        let backups = host.divide(&self.local, Place::of_dir(self.directory)).relied_on;
+        let metas = backups.iter().filter_map(BackupInfo::verified_meta);
+        let ids = BTreeSet::from_iter(metas.map(BackupMeta::storage_prefix));
+        if !host.is_new() || !self.own_ids(host).is_empty() {
+            return Ok(ids);
         }
 
-        let backups = host.possibly_own(&self.local);
-        let metas = Vec::from_iter(backups.iter().filter_map(BackupInfo::verified_meta));
-        let ids = BTreeSet::from_iter(metas.iter().map(|meta| meta.storage_prefix()));
-        let names = BTreeSet::from_iter(metas.iter().flat_map(|meta| &meta.cluster_name));
-        let mut stores = self.with_predecessors(Vec::from_iter(ids))?;
-        if names.len() > 1 {
-            stores.retain(|store| store.may_be_named(&host.cluster_name));
-        }
-
+        let stores = host.possible_stores(&self.with_predecessors(Vec::from_iter(ids))?);
         let open = candidates(&stores, &host.cluster_name);
         if open.iter().any(|one| open.iter().any(|other| one.ran_beside(other))) {
             return Ok(BTreeSet::new());
@@ -116,6 +140,28 @@ impl<'a> BackupRepository<'a> {
 
     /// The verified backups and the log of one incarnation.
     pub(crate) fn incarnation(&self, id: StoragePrefix) -> Result<Incarnation, BackupError> {
+        let whole = self.whole_incarnation(id)?;
+        Ok(match &self.viewer {
+            Some(host) => host.without_copies(whole),
+            None => whole,
+        })
+    }
+
+    /// The incarnation of `backup`, as the machine that has made it sees it.
+    pub(crate) fn incarnation_of(&self, backup: &BackupMeta) -> Result<Incarnation, BackupError> {
+        let id = backup.storage_prefix();
+        let maker = HostIdentity {
+            running: Some(id),
+            incarnation: id.incarnation,
+            author: backup.host.clone().unwrap_or_default(),
+            ..HostIdentity::default()
+        };
+        let mut incarnation = maker.without_copies(self.whole_incarnation(id)?);
+        incarnation.unusable.clear();
+        Ok(incarnation)
+    }
+
+    fn whole_incarnation(&self, id: StoragePrefix) -> Result<Incarnation, BackupError> {
         let remote = self
             .remote
             .as_ref()
@@ -226,7 +272,7 @@ impl<'a> BackupRepository<'a> {
             self.local
                 .iter()
                 .flat_map(|backup| &backup.meta)
-                .map(super::BackupMeta::storage_prefix),
+                .map(BackupMeta::storage_prefix),
         );
         let mut all = ids
             .into_iter()

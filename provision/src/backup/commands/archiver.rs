@@ -18,7 +18,9 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::backup::ahead::Records;
-use crate::backup::archive::{self, Segment, SegmentChain};
+use crate::backup::archive::{self, Segment, SegmentChain, Shortenable};
+use crate::backup::catalog::BackupRepository;
+use crate::backup::clone_check::{self, Standing};
 use crate::backup::default_archive::DatabasePeak;
 use crate::backup::locations::BackupDirArguments;
 use crate::backup::{self, BackupError, LocalBackups, LogIndex, catalog};
@@ -253,9 +255,31 @@ impl<'a> Archiver<'a> {
 
         let address = MemberAddress::local(&self.configuration.spec);
         let mut member = backup::connect(&address).map_err(BackupError::from)?;
+        self.require_own_archive(&mut member)?;
         match self.await_turn(&mut member)? {
             Some((role, position)) => session::run(self, member, role, &position),
             None => Ok(()),
+        }
+    }
+
+    /// Fails while another machine with a copy of this host's disk writes the archive.
+    fn require_own_archive(&mut self, member: &mut MemberClient) -> Result<(), CommandError> {
+        let local = self.local_backups();
+        let repository = BackupRepository::open(&local.spec.backup, local.dir, self.output.bar(PHASE))?;
+        match clone_check::run(local.spec, &repository, local.state, self.output)? {
+            Standing::Writer => Ok(()),
+            Standing::Displaced => Err(BackupError::ArchiveTakenOver.into()),
+            Standing::Clone => {
+                // The original learns of its clone from a backup.
+                if self.backup_failed.is_none() && local.own()?.is_empty() {
+                    let mut maintenance = shortening::Maintenance::new(self, member);
+                    let made = maintenance.try_lock()?.then(|| maintenance.make_base());
+                    self.backup_failed = made
+                        .and_then(Result::err)
+                        .map(|error| (clock::now(), error.to_string()));
+                }
+                Err(BackupError::IsClone.into())
+            }
         }
     }
 

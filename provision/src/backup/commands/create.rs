@@ -10,14 +10,14 @@ use serde_json::json;
 
 use super::common::PHASE;
 use crate::backup::ahead::{self, Records};
-use crate::backup::catalog::BackupRepository;
+use crate::backup::catalog::{BackupRepository, HostIdentity};
 use crate::backup::locations::BackupDirArguments;
 use crate::backup::pruning::{prune_bucket, prune_dir};
 use crate::backup::snapshot::NameSlot;
 use crate::backup::store::StoreError;
 use crate::backup::{
     self, Author, BackupError, BackupInfo, BackupMeta, BackupOptions, CreatedBackup, LocalBackups, RemoteBackups,
-    SnapshotSource, catalog,
+    SnapshotSource, catalog, clone_check,
 };
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock::{self, Deadline};
@@ -50,6 +50,9 @@ pub(crate) struct CreateArguments {
     /// With --cluster: also fetch the snapshot into this new file
     #[arg(long, value_name = "FILE", requires = "cluster")]
     pub(crate) out: Option<PathBuf>,
+    /// Only compare the member with the earlier backups; used by a unit after each boot
+    #[arg(long, hide = true, conflicts_with_all = ["endpoint", "local", "cluster"])]
+    check_only: bool,
     #[command(flatten)]
     test_paths: TestPaths,
 }
@@ -80,6 +83,13 @@ pub(super) fn run(
     arguments: &CreateArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
+    if arguments.check_only {
+        check(
+            arguments.backup_dir.backups(&configuration.spec, &arguments.test_paths),
+            output,
+        )?;
+        return Ok(Exit::Done);
+    }
     let result = create(configuration, arguments, output);
     let state = &arguments.test_paths.state_dir;
     record_run(state, paths::BACKUP_RUNS, &result, output);
@@ -161,6 +171,7 @@ fn save_locally(
         local: true,
         cluster: None,
         out: None,
+        check_only: false,
         test_paths: TestPaths {
             state_dir: paths::MAINTENANCE_DIR.into(),
             server: server.to_owned(),
@@ -188,6 +199,7 @@ pub(super) fn base_for_archive(
         local: false,
         cluster: None,
         out: None,
+        check_only: false,
         test_paths: test_paths.clone(),
     };
     let spec = &configuration.spec;
@@ -244,13 +256,23 @@ fn save(
     };
     let bar = output.bar(PHASE);
     let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
-    let mut incarnations = catalog::recorded_incarnations(&arguments.test_paths.state_dir);
     // If the bucket fails, the upload reports it.
     let earlier = remote.and_then(|remote| backups_in(remote, &mut client, output).ok());
     let space = arguments.backup_dir.backups(spec, &arguments.test_paths);
     let dir = space.dir;
-    let kept_at = check_for_rollback(spec, dir, earlier.as_deref(), &mut client, output);
-    let earlier = earlier.unwrap_or_default();
+    let precedes_change = matches!(occasion, Occasion::BeforeChange | Occasion::BeforeUpgrade);
+    if !precedes_change && (spec.backup.remote.is_none() || earlier.is_some()) {
+        check_for_clone(space, output);
+    }
+    let host = HostIdentity::new(
+        spec,
+        client.position().ok().as_ref(),
+        spec.data_dir.as_path(),
+        space.state,
+    );
+    let kept_at = check_for_rollback(spec, &host, dir, earlier.as_deref(), &mut client, output);
+    let earlier = ahead::of_own_past(&host, &earlier.unwrap_or_default());
+    let mut incarnations = catalog::recorded_incarnations(space.state);
     // Only the host that has restored the cluster knows the predecessors by itself, and its backups may be pruned.
     incarnations.extend(earlier.iter().flat_map(|meta| &meta.predecessors));
     incarnations.extend(
@@ -347,7 +369,7 @@ fn save(
             error.downcast_ref(),
             Some(BackupError::Remote(StoreError::Refused { .. }))
         ) {
-            for name in prune_bucket(spec, backup_job.dir, meta.storage_prefix(), output).unwrap_or_default() {
+            for name in prune_bucket(space, meta.storage_prefix(), output).unwrap_or_default() {
                 output.log(
                     StepStatus::Changed,
                     PHASE,
@@ -369,27 +391,63 @@ fn save(
     })
 }
 
+/// The checks that precede a backup. It fails unless they are complete, so that its unit repeats it.
+fn check(local: LocalBackups<'_>, output: &Output) -> Result<(), BackupError> {
+    let repository = BackupRepository::open(&local.spec.backup, local.dir, output.bar(PHASE))?;
+    if clone_check::run(local.spec, &repository, local.state, output)? == clone_check::Standing::Clone {
+        return Ok(());
+    }
+    ahead::connect(local.spec)?.check_linearizable_read()?;
+    if let Some(ahead) = ahead::check_and_exchange(local, output)? {
+        output.log(
+            StepStatus::Warning,
+            PHASE,
+            &format!("{ahead}. Next: provision recover"),
+            json!({}),
+        );
+    }
+    Ok(())
+}
+
+/// A failure must not prevent the backup.
+fn check_for_clone(local: LocalBackups<'_>, output: &Output) {
+    let repository = BackupRepository::open(&local.spec.backup, local.dir, output.bar(PHASE));
+    let text = match repository.and_then(|found| clone_check::run(local.spec, &found, local.state, output)) {
+        Ok(clone_check::Standing::Clone) => {
+            "this machine is a clone, so only its name restores this backup. Next: provision status".to_owned()
+        }
+        // The member of this host need not be the one that is saved.
+        Ok(_) | Err(BackupError::Member(_)) => return,
+        Err(error) => format!("the check for a clone is incomplete: {error}"),
+    };
+    output.log(StepStatus::Warning, PHASE, &text, json!({}));
+}
+
 /// Records whether an earlier backup is ahead of the cluster, and returns [`Records::kept_at`]. `in_bucket` is `None`
 /// unless a bucket responds. A failure must not prevent the backup.
 fn check_for_rollback(
     spec: &Spec,
+    host: &HostIdentity,
     dir: &Path,
     in_bucket: Option<&[BackupMeta]>,
     client: &mut MemberClient,
     output: &Output,
 ) -> Option<u64> {
+    if host.is_clone() {
+        return None;
+    }
     let warn = |text: String| output.log(StepStatus::Warning, PHASE, &text, json!({}));
     let mut records = Records::read(dir, client.position().ok()?.incarnation?);
 
-    let mut result = ahead::check_backups(spec, dir, in_bucket.unwrap_or_default(), client, &mut records);
+    let mut result = ahead::check_backups(spec, host, dir, in_bucket.unwrap_or_default(), client, &mut records);
 
     // A bucket that fails is left out, because its client retries for minutes.
     let mut reachable = spec.backup.clone();
     reachable.remote.take_if(|_| in_bucket.is_none());
-    let repository = BackupRepository::open(&reachable, dir, output.bar(PHASE));
+    let repository = BackupRepository::open(&reachable, dir, output.bar(PHASE)).map(|found| found.seen_by(host));
     result = result.and(repository.and_then(|found| ahead::check_other_stores(spec, &found, client, &mut records)));
     if in_bucket.is_some() {
-        result = result.and(records.share(&spec.backup));
+        result = result.and(ahead::exchange(&mut records, &spec.backup, host));
     }
     if let Err(error) = result {
         warn(format!("the check for a rollback is incomplete: {error}"));

@@ -126,7 +126,7 @@ fn test_newest_backup(
         let needed = with_drill_log(ByteSize::from_bytes(newest.size)).bytes();
         local.yield_archive(&|shares| shares.missing_to_run(needed), output)?;
     }
-    let (dir, local_backups) = (local.dir, local.own_or_named()?);
+    let (dir, local_backups) = (local.dir, local.relied_on()?);
     let newest = local_backups.iter().rev().find_map(|backup| backup.verified_meta());
     let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
     let readable = remote.filter(|remote| can_decrypt_backups(remote, output));

@@ -68,7 +68,6 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
     }
     let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
     let space = arguments.backup_dir.backups(spec, &arguments.test_paths);
-    let dir = space.dir;
     let shares = space.shares()?;
     let next_backup = space.own()?.last().map_or(0, |newest| newest.size);
     let lacks_space = shares.missing_to_run(next_backup) > 0 || shares.missing_to_keep(0) > 0;
@@ -134,11 +133,11 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
     };
     let removed_remotely = match remote.and(own_incarnation(space)?) {
         Some(id) if arguments.plan => {
-            let plan = plan_for_bucket(spec, dir, id, output)?;
+            let plan = plan_for_bucket(space, id, output)?;
             show_reasons(&plan, true, &[]);
             plan.expired().names()
         }
-        Some(id) => prune_bucket(spec, dir, id, output)?,
+        Some(id) => prune_bucket(space, id, output)?,
         None => Vec::new(),
     };
     show(&removed_remotely, " from the remote");
@@ -172,7 +171,9 @@ pub(crate) fn expired_backups(spec: &Spec, output: &Output) -> Result<BTreeSet<S
     let mut expired: BTreeSet<String> = local.iter().map(|name| dir.join(name).display().to_string()).collect();
 
     if let Some(id) = own_incarnation(LocalBackups::configured(spec))? {
-        let remote = plan_for_bucket(spec, dir, id, output)?.expired().names();
+        let remote = plan_for_bucket(LocalBackups::configured(spec), id, output)?
+            .expired()
+            .names();
         expired.extend(remote.iter().map(|name| format!("{name} in the bucket")));
     }
     Ok(expired)

@@ -80,7 +80,7 @@ pub(super) fn run(spec: &Spec, arguments: &VerifyArguments, output: &Output) -> 
     } else {
         // The operator may name the backup of any host.
         let available: Vec<BackupInfo> = if arguments.names.is_empty() {
-            local.own_or_named()?
+            local.relied_on()?
         } else {
             backup::list(dir)?
         };

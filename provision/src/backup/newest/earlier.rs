@@ -2,51 +2,136 @@
 
 use super::search::{listed_source, unusable_backups};
 use super::{Extent, Survey};
-use crate::backup::catalog::{BackupRepository, Incarnation};
-use crate::config::{Backup, Spec};
+use crate::backup::catalog::{BackupRepository, HostIdentity, Incarnation, candidates};
+use crate::backup::{BackupError, clone_check};
+use crate::command::Failure;
+use crate::config::{Backup, Spec, StoragePrefix};
 use crate::output::Output;
+use crate::paths;
 
-impl Survey {
-    /// Lists the backups with the cluster's name in `backup.dir` and in the bucket, and reads none.
-    pub(crate) fn of_listings(spec: &Spec, output: &Output) -> Survey {
-        // A bucket that fails must not hide the directory.
-        let mut survey = Survey::of_backup_dir(spec, output);
-        if spec.backup.remote.is_some() {
-            // Backups from before release 0.1.0 have no name, and clusters may share a bucket.
-            survey.add_listed(
-                "the bucket",
-                &spec.backup,
-                |found| found.name() == Some(spec.token.as_str()),
-                output,
-            );
+/// What `backup.dir` and the bucket say about earlier stores with the cluster's name.
+#[derive(Debug)]
+pub(crate) enum EarlierStore {
+    None,
+    /// The description of the newest data that a recovery on this host would find.
+    Own(String),
+    /// The store of another host, which this one may be meant to replace.
+    OfOtherHost {
+        id: StoragePrefix,
+        host: String,
+    },
+    Unknown {
+        place: String,
+        why: String,
+    },
+}
+
+impl EarlierStore {
+    /// A store whose log archive grows still has its host, so it does not count. To see that can take over a minute.
+    pub(crate) fn find(spec: &Spec, output: &Output) -> EarlierStore {
+        let host = identity(spec);
+        let (repository, mut stores) = match list(spec, &spec.backup, output) {
+            Ok(listed) => listed,
+            Err(error) => {
+                // A bucket that fails must not hide the directory.
+                let (place, error) = match list(spec, &without_bucket(spec), output) {
+                    Ok((_, local)) => match own_data(&host, &local) {
+                        Some(description) => return EarlierStore::Own(description),
+                        None => ("the bucket".to_owned(), error),
+                    },
+                    Err(error) => (spec.backup.dir.to_string(), error),
+                };
+                let why = error.with_advice();
+                return EarlierStore::Unknown { place, why };
+            }
+        };
+
+        // A store that this very machine has had needs no wait.
+        let is_certain = |store: &&Incarnation| host.may_take(store) && !host.shares_only_names_with(store);
+        if let Some(description) = own_data(&host, &Vec::from_iter(stores.iter().filter(is_certain).cloned())) {
+            return EarlierStore::Own(description);
         }
-        survey
-    }
 
-    pub(crate) fn of_backup_dir(spec: &Spec, output: &Output) -> Survey {
-        let (mut survey, mut local) = (Survey::default(), spec.backup.clone());
-        local.remote = None;
-        survey.add_listed(
-            spec.backup.dir.as_str(),
-            &local,
-            |found| found.may_be_named(spec.token.as_str()),
-            output,
-        );
-        survey
-    }
-
-    fn add_listed(&mut self, place: &str, settings: &Backup, is_own: impl Fn(&Incarnation) -> bool, output: &Output) {
-        let repository = BackupRepository::open(settings, settings.dir.as_path(), output.bar("backup"));
-        match repository.and_then(|repository| repository.all_incarnations()) {
-            Ok(all) => {
-                for incarnation in all.iter().filter(|incarnation| is_own(incarnation)) {
-                    self.sources
-                        .extend(incarnation.furthest_plan().as_ref().map(listed_source));
-                    self.unread.extend(unusable_backups(incarnation));
+        for store in stores.clone().iter().rev() {
+            let is_running = || clone_check::is_written(&spec.backup, &repository.storage(store.id)?, output);
+            match is_running() {
+                Ok(true) => stores.retain(|other| other.id != store.id && !store.follows(other)),
+                Ok(false) => {}
+                Err(error) => {
+                    let (place, why) = ("the log archive".to_owned(), error.with_advice());
+                    return EarlierStore::Unknown { place, why };
                 }
             }
-            Err(error) => self.add_failure(place, &error.into()),
         }
+        if let Some(description) = own_data(&host, &stores) {
+            return EarlierStore::Own(description);
+        }
+        let other = candidates(&stores, spec.token.as_str()).pop().and_then(|store| {
+            let (id, host) = (store.id, store.newest_backup()?.meta.host.as_ref()?.name.clone());
+            Some(EarlierStore::OfOtherHost { id, host })
+        });
+        other.unwrap_or(EarlierStore::None)
+    }
+
+    /// Whether the listings have a store that may be this host's. It does not wait.
+    pub(crate) fn is_listed(spec: &Spec, output: &Output) -> bool {
+        list(spec, &spec.backup, output).is_ok_and(|(_, stores)| own_data(&identity(spec), &stores).is_some())
+    }
+}
+
+fn identity(spec: &Spec) -> HostIdentity {
+    HostIdentity::new(spec, None, spec.data_dir.as_path(), paths::MAINTENANCE_DIR.as_ref())
+}
+
+fn without_bucket(spec: &Spec) -> Backup {
+    Backup {
+        remote: None,
+        ..spec.backup.clone()
+    }
+}
+
+/// The incarnations with the cluster's name. No backup is read.
+fn list<'a>(
+    spec: &Spec,
+    settings: &'a Backup,
+    output: &Output,
+) -> Result<(BackupRepository<'a>, Vec<Incarnation>), BackupError> {
+    let repository = BackupRepository::open(settings, settings.dir.as_path(), output.bar("backup"))?;
+    let mut all = repository.all_incarnations()?;
+
+    // Backups from before release 0.1.0 have no name, and clusters may share a bucket.
+    all.retain(|store| match store.name() {
+        Some(name) => name == spec.token.as_str(),
+        None => repository.has_local_files_of(store.id),
+    });
+    Ok((repository, all))
+}
+
+fn own_data(host: &HostIdentity, stores: &[Incarnation]) -> Option<String> {
+    let survey = Survey::of_stores(stores.iter().filter(|store| host.may_take(store)));
+    survey.earlier_data().map(str::to_owned)
+}
+
+impl Survey {
+    /// Lists the backups with the cluster's name in `backup.dir`.
+    pub(crate) fn of_backup_dir(spec: &Spec, output: &Output) -> Survey {
+        match list(spec, &without_bucket(spec), output) {
+            Ok((_, stores)) => Survey::of_stores(&stores),
+            Err(error) => {
+                let mut survey = Survey::default();
+                survey.add_failure(spec.backup.dir.as_str(), &error.into());
+                survey
+            }
+        }
+    }
+
+    fn of_stores<'a>(stores: impl IntoIterator<Item = &'a Incarnation>) -> Survey {
+        let mut survey = Survey::default();
+        for store in stores {
+            survey.sources.extend(store.furthest_plan().as_ref().map(listed_source));
+            survey.unread.extend(unusable_backups(store));
+        }
+        survey
     }
 
     /// The description of the newest data that is known to exist, even if it is damaged.

@@ -13,6 +13,7 @@ mod source;
 pub(crate) mod terms;
 
 pub(crate) use comparison::{Comparison, Found, free_space_hint};
+pub(crate) use earlier::EarlierStore;
 pub(crate) use snapshot::SelectedSnapshot;
 pub(crate) use source::{
     Ancestor, Extent, Position, Reading, Source, SourceKind, Survey, Unread, UnreadKind, began_after, is_lack_of_space,

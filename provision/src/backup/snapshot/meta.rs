@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::super::name::BackupName;
+use crate::backup::machine::Machine;
 use crate::backup::{Author, LogIndex, UnixTime};
 use crate::client::KeyHash;
 use crate::config::{ByteSize, ClusterId, IncarnationId, MemberId, StoragePrefix};
@@ -95,6 +96,9 @@ impl BackupMeta {
         if self.lacks_quorum() {
             return Some("made without a quorum");
         }
+        if self.is_of_clone() {
+            return Some("made by a clone");
+        }
         (self.is_confirmed == Some(false)).then_some("not confirmed by another member")
     }
 
@@ -102,6 +106,16 @@ impl BackupMeta {
     pub(crate) fn overrules(&self, other: &BackupMeta) -> bool {
         let is_earlier = other.kept_at < self.kept_at && Some(other.unix_seconds()) <= self.kept_at;
         is_earlier && other.revision > self.revision
+    }
+
+    pub(crate) fn machine(&self) -> Option<&Machine> {
+        self.host.as_ref()?.machine.as_ref()
+    }
+
+    /// Whether the machine that has made the backup knew that it is a clone.
+    pub(crate) fn is_of_clone(&self) -> bool {
+        self.machine()
+            .is_some_and(|machine| machine.is_clone_of(self.incarnation))
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -50,6 +50,7 @@ pub(super) fn observe(observer: Observer<'_>, server_process: Option<u32>) -> Ev
         operation,
         is_in_bucket: None,
         other_store: None,
+        clone_sign: None,
     }
 }
 

@@ -8,8 +8,8 @@ use super::stored::{self, Stored, archive_age_max};
 use super::{Observer, ReadErrors, Scope, drift, evidence, join};
 use crate::backup::BackupError;
 use crate::backup::ahead::{self, Ahead};
-use crate::backup::catalog::{BackupRepository, HostIdentity};
-use crate::backup::newest::Survey;
+use crate::backup::catalog::{BackupRepository, CloneSign, HostIdentity};
+use crate::backup::newest::EarlierStore;
 use crate::command::Failure;
 use crate::config::{Cluster, Spec};
 use crate::diagnosis::DiskLoss;
@@ -50,9 +50,11 @@ pub(super) fn observe(
     // A bucket that has already failed is not waited for a second time.
     let has_failed = matches!(bucket, Some(Err(_)));
     let timeout = if has_failed { Duration::ZERO } else { LISTING_TIMEOUT };
+    let comparison = other_stores.map(|request| request.wait(timeout));
     let evidence = evidence.map(|evidence| Evidence {
         is_in_bucket: bucket.clone().map(|bucket| bucket?.has_backup),
-        other_store: other_stores.map(|request| request.wait(timeout)),
+        other_store: comparison.clone().map(|found| Ok(found?.0)),
+        clone_sign: comparison.and_then(|found| found.ok()?.1),
         ..evidence
     });
 
@@ -72,8 +74,8 @@ pub(super) fn observe(
     (extended, errors.0)
 }
 
-fn find_other_store(spec: &Spec) -> Observed<Option<Ahead>> {
-    let found = repository(spec).and_then(|repository| ahead::undecided_in(spec, &repository));
+fn find_other_store(spec: &Spec) -> Observed<(Option<Ahead>, Option<CloneSign>)> {
+    let found = repository(spec).and_then(|repository| ahead::undecided_in(spec, repository));
     found.map_err(|error| error.with_advice())
 }
 
@@ -236,5 +238,5 @@ fn list_bucket(spec: &Spec) -> Result<Bucket, BackupError> {
 }
 
 pub(super) fn has_backup_of_lost_host(spec: &Spec) -> bool {
-    spec.cluster == Cluster::Single && Survey::of_listings(spec, &quiet()).earlier_data().is_some()
+    spec.cluster == Cluster::Single && EarlierStore::is_listed(spec, &quiet())
 }

@@ -405,7 +405,7 @@ fn backups(
     now: u64,
     errors: &mut ReadErrors,
 ) -> (Backups, Option<BackupAge>) {
-    let mut listed = local.own_or_named();
+    let mut listed = local.relied_on();
     if let Some(newest) = listed.as_mut().ok().and_then(|listed| listed.last_mut())
         && let Some(meta) = newest.verified_meta()
     {

@@ -42,7 +42,7 @@ pub(super) fn list(spec: &Spec) -> Observed<Stored> {
         spec.data_dir.as_path(),
         Path::new(paths::MAINTENANCE_DIR),
     );
-    let lineage = repository(spec).and_then(|repository| repository.lineage(&host));
+    let lineage = repository(spec).and_then(|repository| repository.seen_by(&host).lineage(&host));
     let lineage = lineage.map_err(|error| error.with_advice())?;
 
     let current = lineage.incarnations.last().filter(|last| last.replaced_at.is_none());

@@ -49,7 +49,7 @@ impl Claim {
             Claim::CanStart => &[ServerFailed, CannotStart],
             Claim::Applications => &[AccessDiffers, CertificateExpired, ClockWrong],
             Claim::Configuration => &[ChangesPending, DeploymentUnfinished],
-            Claim::Backups => &[RolledBack, BackupFailed, DrillFailed, NoRecentBackup],
+            Claim::Backups => &[Cloned, RolledBack, BackupFailed, DrillFailed, NoRecentBackup],
             Claim::Readable => &[],
         };
         states.contains(&state)

@@ -3,6 +3,7 @@
 use provision_base::text::list_words;
 
 use super::server_log;
+use crate::backup::catalog::CloneSign;
 use crate::client::{Alarm, MemberStatus, WriteRefusal};
 use crate::command::shell_command;
 use crate::config::{ByteSize, MemberId, TimeSpan};
@@ -127,7 +128,10 @@ impl Situation {
     }
 
     pub(super) fn store_findings(&self) -> Vec<Finding> {
-        let mut findings = Vec::from_iter(self.rollback());
+        let mut findings = self.clones();
+        if findings.iter().all(|finding| finding.state != State::Cloned) {
+            findings.extend(self.rollback());
+        }
         for (member, response) in self.responses().filter(|(member, _)| member.is_serving()) {
             let alarms = response.status.raised_alarms().into_iter();
             findings.extend(
@@ -149,14 +153,56 @@ impl Situation {
         findings
     }
 
+    fn clones(&self) -> Vec<Finding> {
+        let finding = |(member, observation): (&Member, &Observation)| {
+            let sign = observation.extended.evidence.as_ref()?.clone_sign.as_ref()?;
+            let there = Remedy::run(shell_command!["provision", "status"]).note("on the other machine");
+            let notice = |cause: String, backup| {
+                let effect = "two machines share these backups, and each uses only its own";
+                Finding::about(&[member], State::Notice, &cause, effect, there).detail(backup)
+            };
+            Some(match sign {
+                CloneSign::IsClone => {
+                    let cause = format!("{} is a clone of a machine that has kept running", member.name);
+                    let effect = "it archives no changes, and only their names restore its backups";
+                    let remedy = Remedy::run(self.with_file(shell_command!["provision", "recover-quorum"]))
+                        .after("run systemctl stop holdfast")
+                        .note("to make it a store of its own, with the data that it has");
+                    Finding::about(&[member], State::Cloned, &cause, effect, remedy)
+                }
+                CloneSign::HasClone(backup) => notice(format!("a clone of {} has made a backup", member.name), backup),
+                CloneSign::HasOriginal(backup) => notice(
+                    format!(
+                        "{} is a clone, or the machine from which it was moved has run again",
+                        member.name
+                    ),
+                    backup,
+                ),
+            })
+        };
+        self.observed().filter_map(finding).collect()
+    }
+
     fn rollback(&self) -> Option<Finding> {
         let found = self.observations().filter_map(|observation| observation.ahead.as_ref());
         let ahead = found.max_by_key(|ahead| ahead.reach())?;
         let serving = self.select(Member::is_serving);
+        if ahead.is_of_copy {
+            let cause = format!(
+                "another machine, such as a clone, runs a copy of the data on {}",
+                list_words(&serving)
+            );
+            let remedy = Remedy::run(self.recover()).after("stop the machine that is not to serve");
+            let effect = "the backups have two histories";
+            return Some(Finding::about(&serving, State::Cloned, &cause, effect, remedy).detail(ahead));
+        }
+
         let event = if ahead.is_successor {
             "is that of a former cluster, which has returned after a recovery"
+        } else if ahead.origin == ahead.serving {
+            "was rolled back, unless this or another machine is a clone"
         } else {
-            "was rolled back or has started empty"
+            "has started empty"
         };
         let cause = format!("the data on {} {event}", list_words(&serving));
         let remedy = Remedy::run(self.recover()).note("to choose which data continues");

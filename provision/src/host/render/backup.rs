@@ -18,8 +18,16 @@ struct BackupService<'a> {
 #[derive(Template)]
 #[template(path = "etc/systemd/system/holdfast-backup.timer")]
 struct BackupTimer<'a> {
+    checks_at_boot: bool,
     on_calendar: &'a str,
     jitter: String,
+}
+
+#[derive(Template)]
+#[template(path = "etc/systemd/system/holdfast-backup-check.service")]
+struct CheckService<'a> {
+    dir: &'a str,
+    credentials: Vec<&'a str>,
 }
 
 #[derive(Template)]
@@ -56,10 +64,25 @@ pub(super) fn backup_service(spec: &Spec) -> Result<String, RenderError> {
 
 pub(super) fn backup_timer(spec: &Spec) -> Result<String, RenderError> {
     let template = BackupTimer {
+        checks_at_boot: checks_at_boot(spec),
         on_calendar: spec.backup.on_calendar.as_str(),
         jitter: spec.backup.on_calendar.jitter(spec.backup.jitter).systemd(),
     };
     render_template("holdfast-backup.timer", &template)
+}
+
+/// Whether the host needs [`check_service`], because no archiver looks at its bucket.
+pub(super) fn checks_at_boot(spec: &Spec) -> bool {
+    spec.backup.remote.is_some() && !spec.backup.archive.enabled
+}
+
+pub(super) fn check_service(spec: &Spec) -> Result<String, RenderError> {
+    let remote = spec.backup.remote.as_ref();
+    let template = CheckService {
+        dir: spec.backup.dir.as_str(),
+        credentials: remote.map(Remote::writing_credentials).unwrap_or_default(),
+    };
+    render_template("holdfast-backup-check.service", &template)
 }
 
 pub(super) fn archive_service(spec: &Spec) -> Result<String, RenderError> {

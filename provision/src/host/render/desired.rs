@@ -312,6 +312,9 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
     if spec.backup.archive.enabled {
         files.push(unit(ARCHIVE_UNIT, backup::archive_service(spec)?));
     }
+    if backup::checks_at_boot(spec) {
+        files.push(unit("holdfast-backup-check.service", backup::check_service(spec)?));
+    }
     if spec.os_updates.enabled {
         files.push(unit("holdfast-os-update.service", os_update::service(spec)?));
         files.push(unit(OS_UPDATE_TIMER, os_update::timer(spec)?));

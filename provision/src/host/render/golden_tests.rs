@@ -171,6 +171,14 @@ fn every_template_is_rendered() {
         .flat_map(|desired| desired.files)
         .map(|file| file.path)
         .collect();
+    let without_archive = "[backup]\narchive.enabled = false\n[backup.remote]\nkind = \"s3\"\nbucket = \"backups\"\n\
+        endpoint = \"https://s3.example.net\"\ncredentials = \"credential:s3\"\nencrypt_to = []\n";
+    rendered.extend(
+        super::desired_for(without_archive)
+            .files
+            .into_iter()
+            .map(|file| file.path),
+    );
     // `provision update-os` writes this unit for a single boot.
     rendered.push(format!("{}/holdfast-reboot-unlock.service", paths::UNIT_DIR));
     // `provision pki renew-client` writes these on an application's host.

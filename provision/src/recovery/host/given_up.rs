@@ -67,7 +67,7 @@ impl Rebuild<'_> {
         self.output
             .log(StepStatus::Changed, PHASE, "kept the serving data", json!({}));
 
-        if let Err(error) = records.share(&self.spec.backup) {
+        if let Err(error) = ahead::exchange(&mut records, &self.spec.backup, &host) {
             self.warn(&format!("the bucket gets this decision with the next backup: {error}"));
         }
         if self.had_other_members()

@@ -169,6 +169,11 @@ impl<'a> Rebuild<'a> {
 
     /// The error is a part of the result, because the operator can overrule it.
     pub(in crate::recovery) fn watch_archive(&self, origin: StoragePrefix, watch: Watch) -> ArchiveActivity {
+        // The archive of a clone grows because its original runs.
+        let host = catalog::HostIdentity::new(self.spec, None, self.member.data_dir(), self.state_dir());
+        if host.is_clone() && host.is_member_of(origin) {
+            return ArchiveActivity::default();
+        }
         let watched = archive_watch::watch(&self.spec.backup, self.backup_dir(), origin, watch, self.output);
         watched.unwrap_or_else(|error| ArchiveActivity {
             error: Some(error.with_advice()),

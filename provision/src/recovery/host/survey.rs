@@ -118,6 +118,10 @@ impl Rebuild<'_> {
         stored: Option<StoragePrefix>,
         other_history: Option<&BackupMeta>,
     ) -> Option<Ahead> {
+        // What a clone lacks is its original's.
+        if recovery.host.is_clone() {
+            return None;
+        }
         let incarnation = recovery
             .host
             .incarnation
@@ -126,8 +130,9 @@ impl Rebuild<'_> {
 
         // After a failure, the records still have what is known.
         let _ = records.fetch(recovery.repository.settings);
-        if recovery.host.running.is_some() {
-            let _ = ahead::check_listings(self.spec, &recovery.repository, &mut records);
+        let Recovery { host, repository, .. } = recovery;
+        if let Some(Ok(listed)) = host.running.map(|id| repository.incarnation(id)) {
+            let _ = ahead::check_listings(self.spec, host, repository, &listed, &mut records);
         }
         if let Some(origin) = stored.filter(|stored| recovery.host.is_member_of(*stored))
             && self.member.status().is_none_or(|status| status.leader_id.is_none())

@@ -14,7 +14,6 @@ use super::execute::DISK_PHASE;
 use super::observe::{hidden_files, overridden_edits, schedules, store, unit_overrides};
 use super::plan::{MemberFacts, Plan};
 use super::{Checks, Request};
-use crate::backup::ahead;
 use crate::checks;
 use crate::command::guard::{self, Consent};
 use crate::command::{CommandError, Hint, shell_command};
@@ -76,10 +75,7 @@ pub(super) fn refuse_empty_start(
     // A disk that is not mounted yet may have the store.
     let may_have_store = is_data_disk_unmounted(&prepared.configuration.spec);
     if request.checks == Checks::Run && request.recreate.is_none() && !may_have_store {
-        let is_unknown = store::check_backups(prepared, output)?;
-        if is_unknown && !request.is_plan && prepared.facts.is_live() {
-            ahead::record_open_question()?;
-        }
+        store::check_backups(prepared, output)?;
     }
     Ok(())
 }

@@ -3,14 +3,12 @@
 
 use std::path::PathBuf;
 
-use serde_json::json;
-
-use crate::backup::newest::Survey;
-use crate::command::{CommandError, Hint, shell_command};
+use crate::backup::newest::EarlierStore;
+use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{Cluster, Stage};
 use crate::host::prepare::PreparedTarget;
 use crate::host::{Entry, disk_steps, is_data_disk_unmounted};
-use crate::output::{Output, StepStatus};
+use crate::output::Output;
 use crate::paths;
 use crate::setup::founding;
 
@@ -123,44 +121,52 @@ pub(crate) fn check_start(prepared: &PreparedTarget, recreate: Option<&str>) -> 
     }
 }
 
-/// Fails if this host would create an empty store in place of one that a recovery can bring back. After a
-/// reinstallation, only the backups remember it. Returns whether that is still unknown.
-pub(crate) fn check_backups(prepared: &PreparedTarget, output: &Output) -> Result<bool, CommandError> {
+/// It is unknown whether an empty store would take the place of one that has backups.
+#[derive(Debug, thiserror::Error)]
+#[error("this host has no data, and {place} may have backups of {name}, but cannot be listed: {why}")]
+pub(crate) struct BackupsUnlisted {
+    name: String,
+    place: String,
+    why: String,
+}
+
+/// Fails if this host may create an empty store in place of one that a recovery can bring back. After a
+/// reinstallation, only the backups remember it.
+pub(crate) fn check_backups(prepared: &PreparedTarget, output: &Output) -> Result<(), CommandError> {
     let spec = &prepared.configuration.spec;
     let can_create = !matches!(spec.cluster, Cluster::Join { .. } | Cluster::Unset);
     let has_begun = has_existed(prepared) || request_path(prepared).exists() || prepared.record().is_some();
     if !can_create || has_begun {
-        return Ok(false);
+        return Ok(());
     }
 
-    let (survey, name) = (Survey::of_listings(spec, output), spec.token.as_str());
-    match survey.earlier_data() {
+    let name = spec.token.as_str();
+    let own_token = Hint::text("if this is another cluster, give it its own cluster.token");
+    let refusal = match EarlierStore::find(spec, output) {
+        EarlierStore::None => return Ok(()),
         // A first member that starts late gets the data of the others.
-        Some(_) if founding::is_any_running(spec) => Ok(false),
-        Some(earlier) => Err(CommandError::refused(format!(
-            "this host has no data, but {name} has existed before: there is {earlier}"
-        ))
-        .hint(Hint::run(
-            "to bring that data back",
-            shell_command!["provision", "recover"],
-        ))
-        .hint(Hint::text("if this is another cluster, give it its own cluster.token"))
-        .hint(Hint::run(
-            "to start empty on purpose",
-            shell_command!["provision", "bootstrap", "--recreate", name],
-        ))),
-        // A new host may get its credentials only later.
-        None => {
-            for unread in &survey.unread {
-                let text = format!(
-                    "it is unknown whether {} has backups of {name}, until provision status can list it: {}",
-                    unread.description, unread.why
-                );
-                output.log(StepStatus::Warning, "backup", &text, json!({}));
-            }
-            Ok(!survey.unread.is_empty())
+        _ if founding::is_any_running(spec) => return Ok(()),
+        EarlierStore::Own(earlier) => {
+            CommandError::refused(format!("this host has no data, but {name} has existed before: there is {earlier}"))
+                .hint(Hint::run("to bring that data back", shell_command!["provision", "recover"]))
+                .hint(own_token)
         }
-    }
+        EarlierStore::OfOtherHost { id, host } => CommandError::refused(format!(
+            "this host has no data, but {host} has made backups of a store that is also named {name}, and is not seen to run"
+        ))
+        .hint(own_token)
+        .hint(Hint::run(
+            format!("if this host is to replace {host}, and take its data"),
+            shell_command!["provision", "recover", "--from-cluster", id],
+        )),
+        EarlierStore::Unknown { place, why } => {
+            let name = name.to_owned();
+            CommandError::new(ErrorKind::RefusedForSafety, BackupsUnlisted { name, place, why })
+                .hint(Hint::text("correct that, and try again"))
+        }
+    };
+    let recreate = shell_command!["provision", "bootstrap", "--recreate", name];
+    Err(refusal.hint(Hint::run("to start empty on purpose", recreate)))
 }
 
 #[cfg(test)]
@@ -181,8 +187,7 @@ mod tests {
     const REQUEST: File = ("/var/lib/holdfast/create-store", "");
     const OTHER_FILE: File = ("/var/lib/holdfast/member/notes", "");
 
-    #[track_caller]
-    fn check(files: &[File], recreate: Option<&str>, expected: Exit) {
+    fn host_with(files: &[File]) -> (tempfile::TempDir, PreparedTarget) {
         let root = tempfile::tempdir().expect("temporary directory");
         for (path, text) in files {
             let path = root.path().join(&path[1..]);
@@ -195,6 +200,12 @@ mod tests {
             ..GlobalArguments::for_this_host(ConfigVersion::Edited)
         };
         let prepared = prepare(&global, WhenMissing::Defaults).expect("prepared");
+        (root, prepared)
+    }
+
+    #[track_caller]
+    fn check(files: &[File], recreate: Option<&str>, expected: Exit) {
+        let (_root, prepared) = host_with(files);
         let exit = check_start(&prepared, recreate).map_or_else(|error| error.exit(), |()| Exit::Done);
         assert_eq!(exit, expected);
     }
@@ -205,6 +216,21 @@ mod tests {
         check(&[CLUSTER_ENV, APPLIED], None, Exit::Done);
         check(&[CLUSTER_ENV, STARTED, REQUEST], None, Exit::Done);
         check(&[CLUSTER_ENV, STARTED, DATABASE, LOG], None, Exit::Done);
+    }
+
+    #[test]
+    fn bucket_that_cannot_be_listed_stops_only_a_new_store() {
+        const WITHOUT_CREDENTIALS: File = (
+            paths::CONFIG_FILE,
+            "backup.dir = '/srv/no-backups-here'\n[backup.remote]\nkind = 's3'\nendpoint = 'https://s3.invalid'\n\
+             bucket = 'backups'\ncredentials = '/srv/no-credentials-here'\nencrypt_to = []\n",
+        );
+        let check = |files: &[File]| check_backups(&host_with(files).1, &Output::from_process(true));
+
+        let refusal = check(&[WITHOUT_CREDENTIALS]).expect_err("a refusal");
+        assert_eq!(refusal.exit(), Exit::RefusedForSafety);
+        assert!(refusal.downcast_ref::<BackupsUnlisted>().is_some(), "{refusal}");
+        assert!(check(&[WITHOUT_CREDENTIALS, STARTED, DATABASE, LOG]).is_ok());
     }
 
     #[test]

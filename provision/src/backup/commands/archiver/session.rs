@@ -12,9 +12,9 @@ use crate::backup::ahead::{self, Ahead, Records};
 use crate::backup::archive::{
     self, ArchiveStore, EntryChecksum, IDLE_INTERVAL, Segment, SegmentChain, SegmentWriter, Shortenable, make_room,
 };
-use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Incarnation, Lineage};
+use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Incarnation, Lineage, Place};
 use crate::backup::store::StoreError;
-use crate::backup::{self, BackupError, BackupMeta, BackupName, LogIndex, UnixTime};
+use crate::backup::{self, BackupError, BackupMeta, BackupName, LogIndex, UnixTime, clone_check};
 use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError, client_urls};
 use crate::clock;
 use crate::command::{CommandError, Failure};
@@ -119,9 +119,9 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         if self.archiver.local_backups().has_default_archive() {
             self.claim_space(0)?;
         }
-        if let Err(error) = self.check_other_stores() {
+        if let Err(error) = ahead::check_and_exchange(self.archiver.local_backups(), self.archiver.output) {
             self.archiver
-                .warn(&format!("the check for another store is incomplete: {error}"));
+                .warn(&format!("the comparison with the backups is incomplete: {error}"));
         }
         let mut writer = match SegmentChain::all(&self.storage.list()?).pop() {
             Some(chain) if chain.diverged_at().is_none() => SegmentWriter::after(self.storage, chain.head()),
@@ -147,16 +147,20 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         self.follow(&local, &mut writer)
     }
 
-    fn check_other_stores(&mut self) -> Result<(), BackupError> {
-        let spec = &self.archiver.configuration.spec;
-        let directory = self.archiver.arguments.backup_dir.dir(spec);
-        let repository = BackupRepository::open(&spec.backup, directory, self.archiver.output.bar(PHASE))?;
-        let mut records = self.archiver.records(self.position);
-        ahead::check_other_stores(spec, &repository, &mut self.member, &mut records)?;
-        if records.undecided().is_some() {
-            records.share(&spec.backup)?;
-        }
-        Ok(())
+    fn host(&self) -> HostIdentity {
+        let local = self.archiver.local_backups();
+        HostIdentity::new(
+            local.spec,
+            Some(self.position),
+            local.spec.data_dir.as_path(),
+            local.state,
+        )
+    }
+
+    fn repository(&self) -> Result<BackupRepository<'c>, BackupError> {
+        let local = self.archiver.local_backups();
+        let repository = BackupRepository::open(&local.spec.backup, local.dir, self.archiver.output.bar(PHASE))?;
+        Ok(repository.seen_by(&self.host()))
     }
 
     /// Whether the member has the last entry that changes the store in the chain up to `head`.
@@ -183,6 +187,12 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             return Ok(());
         }
 
+        // What a clone has archived is not lost.
+        let own = self.repository()?.incarnation(position.storage_prefix())?;
+        if !own.of_copies.is_empty() && own.chains.iter().all(|chain| chain.head() != head) {
+            return Ok(());
+        }
+
         let mut records = self.archiver.records(&position);
         records.add(Ahead::of_archive(
             self.storage,
@@ -190,7 +200,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             position.storage_prefix(),
             position.now,
         ))?;
-        records.share(&self.archiver.configuration.spec.backup)?;
+        ahead::exchange(&mut records, &self.archiver.configuration.spec.backup, &self.host())?;
         if let Some(ahead) = records.undecided() {
             self.archiver.warn(&format!("{ahead}. Next: provision recover"));
         }
@@ -231,8 +241,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
 
     fn continued_backup(&mut self, end: UnixTime) -> Result<Option<(LogIndex, BackupMeta)>, BackupError> {
         let spec = &self.archiver.configuration.spec;
-        let directory = self.archiver.arguments.backup_dir.dir(spec);
-        let repository = BackupRepository::open(&spec.backup, directory, self.archiver.output.bar(PHASE))?;
+        let repository = self.repository()?;
         let keep = spec.backup.archive.keep.as_duration();
         let after = end.max(UnixTime(self.position.now) - keep);
         for base in repository.incarnation(self.position.storage_prefix())?.bases {
@@ -307,6 +316,12 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
     }
 
     fn follow(&mut self, address: &MemberAddress, writer: &mut SegmentWriter<'_>) -> Result<(), CommandError> {
+        let result = self.store_entries(address, writer);
+        clone_check::record_archive_end(self.archiver.local_backups().state, writer.head());
+        result
+    }
+
+    fn store_entries(&mut self, address: &MemberAddress, writer: &mut SegmentWriter<'_>) -> Result<(), CommandError> {
         let spec = &self.archiver.configuration.spec;
         let interval = spec.backup.archive.interval.as_duration();
         let mut source = backup::connect(address).map_err(BackupError::from)?;
@@ -355,6 +370,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             }
             if is_store_due {
                 writer.flush()?;
+                clone_check::record_archive_end(self.archiver.local_backups().state, writer.head());
                 stored = now;
             }
             if now >= self.upkeep_due {
@@ -454,7 +470,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             }
             Some(text.to_owned())
         } else if self.contested >= CONTESTED_CHECKS {
-            Some("another host keeps writing to this archive; if it runs a copy of this cluster's data, start it once with --force-new-cluster, and restart this archiver".to_owned())
+            Some("another host keeps writing to this archive; if it is a clone, stop its server, run provision recover-quorum there, and restart this archiver".to_owned())
         } else {
             self.archiver.backup_failed.as_ref().map(|(_, why)| why.clone())
         };
@@ -490,7 +506,9 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         let keep = self.archiver.configuration.spec.backup.archive.keep.as_duration();
         self.upkeep_due = clock::now() + (keep / 2).min(UPKEEP_INTERVAL_MAX);
         let position = self.member.position().map_err(BackupError::from)?;
-        let since = UnixTime(position.now) - keep;
+        // After a move, a backup must say which machine writes the archive.
+        let machine = self.host().author.machine.unwrap_or_default();
+        let since = (UnixTime(position.now) - keep).max(machine.archives_from.unwrap_or_default());
         let lineage = self.find_obsolete(&position)?;
         let own = lineage.get(position.storage_prefix());
         let newest = own.and_then(|own| own.starts_of(own.chains.last()?).pop());
@@ -543,21 +561,8 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
 
     /// Finds the segments that are no longer needed, and returns this host's lineage.
     fn find_obsolete(&mut self, position: &LogPosition) -> Result<Lineage, BackupError> {
-        let Archiver {
-            configuration,
-            arguments,
-            output,
-            ..
-        } = *self.archiver;
-        let spec = &configuration.spec;
-        let directory = arguments.backup_dir.dir(spec);
-        let repository = BackupRepository::open(&spec.backup, directory, output.bar(PHASE))?;
-        let host = HostIdentity::new(
-            spec,
-            Some(position),
-            spec.data_dir.as_path(),
-            &arguments.test_paths.state_dir,
-        );
+        let (spec, directory) = (self.archiver.local_backups().spec, self.archiver.local_backups().dir);
+        let (repository, host) = (self.repository()?, self.host());
         let mut lineage = repository.lineage(&host)?;
         // An archive in a bucket must not depend on this host's disk, so only backups that are stored in the same place
         // as the archive count as base backups.
@@ -581,7 +586,9 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         let mut records = self.archiver.records(position);
         records.fetch(&spec.backup)?;
         ahead::adopt_decision(&mut self.member, &mut records)?;
-        let protected_until = Records::protected_until(directory, || position.incarnation);
+        let is_shared = spec.backup.remote.is_some() || Place::of_dir(directory) == Place::Shared;
+        let moved_at = host.unconfirmed_move(UnixTime(position.now)).filter(|_| is_shared);
+        let protected_until = Records::protected_until(directory, || position.incarnation).max(moved_at.map(|at| at.0));
 
         self.obsolete.clear();
         // A predecessor may be the source of a clone, which still runs and has its own retention.
