@@ -15,7 +15,8 @@ expect_version() {
     for node in "${NODES[@]}"; do
         expect 0 "Version: $1" "$node" dpkg --status holdfast
         expect_installed_binary "$node" holdfast /usr/bin/holdfast
-        expect_installed_binary "$node" holdfast-archive /usr/bin/provision
+        # The previous release has no archive by default.
+        [ "$1" = "$(dpkg-deb --field "$PREVIOUS_PACKAGE" Version)" ] || expect_installed_binary "$node" holdfast-archive /usr/bin/provision
     done
     expect_installed_binary db-1 holdfast-pki /usr/bin/provision
 }
