@@ -46,7 +46,7 @@ pub(crate) struct Location {
     pub(crate) uuid: Option<String>,
     /// From `statvfs`, which also works without udev.
     pub(crate) id: Option<u32>,
-    /// Whether it is on LVM, dm-crypt or RAID, which hide its UUID until they are activated.
+    /// Whether it is on a virtual device, such as LVM, dm-crypt or RAID, which hides its UUID until it is activated.
     pub(crate) is_stacked: bool,
 }
 
@@ -112,7 +112,7 @@ impl Location {
             uuid: uuid_of(&device),
             // musl reports only the lower half.
             id: id.and_then(|id| u32::try_from(id & 0xffff_ffff).ok()),
-            is_stacked: device.join("dm").exists() || device.join("md").exists(),
+            is_stacked: is_stacked(&device),
             ..Location::default()
         }
     }
@@ -164,6 +164,20 @@ impl Location {
     fn name(&self) -> &str {
         self.uuid.as_deref().unwrap_or(&self.source)
     }
+}
+
+/// `device` is its directory in sysfs. That of a partition is below that of its disk. A loop device counts as a disk, for
+/// which it stands in.
+fn is_stacked(device: &Path) -> bool {
+    let Ok(real) = device.canonicalize() else {
+        return false;
+    };
+    let virtual_disk = real.ancestors().find(|dir| {
+        dir.parent()
+            .is_some_and(|parent| parent.ends_with("devices/virtual/block"))
+    });
+    let name = virtual_disk.and_then(Path::file_name);
+    name.is_some_and(|name| !name.as_encoded_bytes().starts_with(b"loop"))
 }
 
 /// `device` is its directory in sysfs.
@@ -346,6 +360,27 @@ mod tests {
         assert_eq!(consent(Attachment::Unknown(String::new())), named);
         assert_eq!(consent(Attachment::Detached), None);
         assert_eq!(consent(Attachment::Replaced), None);
+    }
+
+    #[test]
+    fn virtual_devices_and_their_partitions_are_stacked() {
+        for (device, expected) in [
+            ("virtual/block/md0", true),
+            ("virtual/block/md0/md0p1", true),
+            ("virtual/block/dm-3", true),
+            ("virtual/block/bcache0", true),
+            ("virtual/block/drbd1", true),
+            ("virtual/block/zd16/zd16p1", true),
+            ("virtual/block/loop0", false),
+            ("virtual/nvme-subsystem/nvme-subsys0/nvme0n1/nvme0n1p1", false),
+            ("pci0000:00/0000:00:04.0/virtio1/block/vda/vda1", false),
+        ] {
+            let sys = tempfile::tempdir().expect("temporary directory");
+            let (dir, by_number) = (sys.path().join("devices").join(device), sys.path().join("9:0"));
+            std::fs::create_dir_all(&dir).expect("directory");
+            std::os::unix::fs::symlink(dir, &by_number).expect("link");
+            assert_eq!(is_stacked(&by_number), expected, "{device}");
+        }
     }
 
     /// Symbolic links stand in for mounts: they also put another place at a directory.
