@@ -61,7 +61,7 @@ pub(super) fn check_backup(raw: &RawBackup, data_dir: &AbsolutePath, validator: 
     let enabled = raw.enabled.unwrap_or(true);
     Backup {
         enabled,
-        on_calendar: Calendar::or_default(raw.on_calendar.as_ref(), "*-*-* 02:00"),
+        on_calendar: Calendar::or_default(raw.on_calendar.as_ref(), "*-*-* 02:00 UTC"),
         jitter: raw.jitter.unwrap_or(TimeSpan::from_secs(1800)),
         dir,
         retention,

@@ -26,7 +26,8 @@ pub(crate) const UNIT_GRACE: TimeSpan = SCHEDULED_LOCK_WAIT.plus(TimeSpan::from_
 pub(crate) struct Calendar(String);
 
 impl Calendar {
-    /// The configured expression, or `default`, which must be valid.
+    /// The configured expression, or `default`, which must be valid. systemd skips a local time that summer time skips,
+    /// so a default is in UTC, or outside the hours in which any time zone changes.
     pub(super) fn or_default(given: Option<&Calendar>, default: &'static str) -> Calendar {
         let default = || Calendar::try_from(default.to_owned()).expect("the default is valid");
         given.cloned().unwrap_or_else(default)

@@ -62,7 +62,7 @@ pub(super) fn check_defrag(raw: &RawDefrag, rolling_pause: TimeSpan, validator: 
         validator.reject(span_of(raw.min_fragmentation.as_ref()), message);
     }
 
-    let on_calendar = Calendar::or_default(raw.on_calendar.as_ref(), "Sun 03:00");
+    let on_calendar = Calendar::or_default(raw.on_calendar.as_ref(), "Sun 03:00 UTC");
     let jitter = raw.jitter.unwrap_or(TimeSpan::from_hours(1));
     let timeout = at_least_a_second("defrag.timeout", raw.timeout.as_ref(), 600, validator);
     let run_limit = (0..MEMBERS_MAX).fold(UNIT_GRACE, |limit, _| limit.plus(timeout).plus(rolling_pause));

@@ -34,7 +34,7 @@ pub(crate) struct Drill {
 pub(super) fn check_drill(raw: &RawDrill, backups_enabled: bool, validator: &mut Validator<'_>) -> Drill {
     Drill {
         enabled: raw.enabled.unwrap_or(true) && backups_enabled,
-        on_calendar: Calendar::or_default(raw.on_calendar.as_ref(), "Sat 05:00"),
+        on_calendar: Calendar::or_default(raw.on_calendar.as_ref(), "Sat 05:00 UTC"),
         jitter: raw.jitter.unwrap_or(TimeSpan::from_hours(1)),
         timeout: at_least_a_second("drill.timeout", raw.timeout.as_ref(), TIMEOUT_SECONDS, validator),
     }

@@ -60,6 +60,7 @@ pub(super) fn check_os_updates(raw: &RawOsUpdates, validator: &mut Validator<'_>
     let window = raw.window.as_ref();
     OsUpdates {
         enabled: raw.enabled.unwrap_or(false),
+        // In local time, because a reboot belongs into the local night.
         on_calendar: Calendar::or_default(raw.on_calendar.as_ref(), "Tue 04:00"),
         window: at_least_a_second("os_updates.window", window, WINDOW_SECONDS, validator),
         reboot: raw.reboot.unwrap_or(RebootPolicy::Needed),

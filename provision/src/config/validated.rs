@@ -192,7 +192,7 @@ impl Spec {
             load: raw.preflight.load,
             checks: Checks {
                 enabled: raw.preflight.enabled.unwrap_or(true),
-                on_calendar: Calendar::or_default(raw.preflight.on_calendar.as_ref(), "Sun 05:00"),
+                on_calendar: Calendar::or_default(raw.preflight.on_calendar.as_ref(), "Sun 05:00 UTC"),
             },
             skipped_checks: check_skips(&raw.preflight, validator),
             required_checks: check_requirements(&raw.preflight, validator),
