@@ -51,6 +51,7 @@ const FURTHER: [Group; 4] = [
             "metrics",
             "first-boot",
             "grow-data",
+            "retry-start",
             "greet",
         ],
     ),

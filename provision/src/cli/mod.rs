@@ -41,7 +41,7 @@ use crate::output::{Output, print_clap_error};
 use crate::pki::commands as pki;
 use crate::pki::commands::token;
 use crate::recovery::commands::{recover, restore, step};
-use crate::setup::commands::{apply, bootstrap, plan, reload, render};
+use crate::setup::commands::{apply, bootstrap, plan, reload, render, retry_start};
 use crate::status::commands::{console, greet, members, metrics, report, status, status_unit};
 
 provision_base::command_results! {
@@ -113,6 +113,8 @@ enum Command {
     FirstBoot(first_boot::FirstBootArguments),
     /// Extend the partition and file system of the data to the size of the disk; run by a unit
     GrowData,
+    /// Start the server once its disks and other requirements are there; run by a unit
+    RetryStart,
     /// Say what is wrong and which command helps; then show configuration, units, member and backups
     Status(status::StatusArguments),
     /// Print the member's state and the most useful commands; run at login on a host from an image
@@ -274,6 +276,7 @@ fn execute(
         Command::Seeds(arguments) => seeds::run(arguments, output),
         Command::FirstBoot(arguments) => first_boot::run(global, arguments, output),
         Command::GrowData => grow_data::run(global, output),
+        Command::RetryStart => retry_start::run(global, output),
         Command::Status(arguments) => status::run(global, arguments, output),
         Command::Greet(arguments) if arguments.console => console::run(global),
         Command::Greet(_) => greet::run(global, output),

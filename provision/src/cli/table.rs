@@ -30,6 +30,7 @@ pub(super) const COMMANDS: &[Properties] = &[
     row("adopt", Hosts).reads(Edited).plan(Pending).locks(IN_TURN),
     row("first-boot", Hosts).reads(Edited).locks(IN_TURN),
     row("grow-data", Hosts).reads(Applied),
+    row("retry-start", Hosts).locks(&[Host]),
 
     row("deploy", HostsAndCallerFiles).cluster(Own).plan(Pending).locks(&[Deploy]),
     row("teardown", Hosts).cluster(Own).plan(Pending).locks(&[Deploy]),

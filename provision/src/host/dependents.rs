@@ -5,6 +5,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use crate::host::render::desired::RETRY_START_UNIT;
 use crate::host::systemd;
 use crate::host::systemd::{property, unit_property};
 use crate::host::{HostError, file_error, parent_dir, remove_if_present};
@@ -68,6 +69,8 @@ impl UnitGraph {
         // An empty line separates two units. An alias shows its unit once more.
         let mut rest: BTreeMap<&str, &str> = self.0.split("\n\n").map(|it| (property(it, "Id"), it)).collect();
         rest.remove(unit);
+        // It is meant to stop with the server, and to stay stopped.
+        rest.remove(RETRY_START_UNIT);
         let mut found = Vec::new();
         let mut level = vec![unit];
         while !level.is_empty() {
@@ -170,7 +173,7 @@ pub(super) fn record_before_stop() -> Result<(), HostError> {
     let direct = systemd::control()
         .args(["show", "--value", properties, SERVER_UNIT])
         .run()?;
-    if direct.text().is_empty() {
+    if direct.text().split_whitespace().all(|name| name == RETRY_START_UNIT) {
         return Ok(());
     }
 

@@ -117,7 +117,7 @@ fn split_units<'a>(shown: &'a str, names: &[impl AsRef<str>]) -> Result<Vec<&'a 
 }
 
 fn show(name: &str, properties: &str) -> Result<String, HostError> {
-    let child = systemctl(&Target::Live).args(["show", properties, name]);
+    let child = systemctl(&Target::Live).args(["show", properties, "--", name]);
     Ok(child.run()?.stdout_text())
 }
 

@@ -151,6 +151,8 @@ pub(crate) const OS_UPDATE_TIMER: &str = "holdfast-os-update.timer";
 /// The service that rebuilds a damaged member, and the timer that retries it.
 pub(crate) const REPAIR_UNIT: &str = "holdfast-repair.service";
 pub(crate) const REPAIR_TIMER: &str = "holdfast-repair.timer";
+/// The service that starts the server after a unit that it requires has failed to start.
+pub(crate) const RETRY_START_UNIT: &str = "holdfast-retry-start.service";
 /// The service that shows pending changes in the status of the server's unit, and the path unit that starts it.
 pub(crate) const PENDING_UNIT: &str = "holdfast-pending.service";
 pub(crate) const PENDING_PATH: &str = "holdfast-pending.path";
@@ -305,6 +307,7 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
         unit(METRICS_TIMER, monitoring::metrics_timer()?),
         unit(REPAIR_UNIT, repair::service()?),
         unit(REPAIR_TIMER, repair::timer()?),
+        unit(RETRY_START_UNIT, repair::retry_start_service()?),
         unit(PENDING_UNIT, pending::service()?),
         unit(PENDING_PATH, pending::path()?),
         unit(RELOAD_UNIT, pending::reload_service()?),

@@ -1,8 +1,8 @@
-//! The units that rebuild a damaged member.
+//! The units that bring a member back: they rebuild a damaged one, and start one whose disk has come late.
 
 use askama::Template;
 
-use super::desired::{REPAIR_TIMER, REPAIR_UNIT, RenderError};
+use super::desired::{REPAIR_TIMER, REPAIR_UNIT, RETRY_START_UNIT, RenderError};
 use super::templates::render_template;
 
 #[derive(Template)]
@@ -12,6 +12,14 @@ struct RepairService {}
 #[derive(Template)]
 #[template(path = "etc/systemd/system/holdfast-repair.timer")]
 struct RepairTimer {}
+
+#[derive(Template)]
+#[template(path = "etc/systemd/system/holdfast-retry-start.service")]
+struct RetryStartService {}
+
+pub(super) fn retry_start_service() -> Result<String, RenderError> {
+    render_template(RETRY_START_UNIT, &RetryStartService {})
+}
 
 pub(super) fn service() -> Result<String, RenderError> {
     render_template(REPAIR_UNIT, &RepairService {})

@@ -5,3 +5,4 @@ pub(crate) mod bootstrap;
 pub(crate) mod plan;
 pub(crate) mod reload;
 pub(crate) mod render;
+pub(crate) mod retry_start;
