@@ -197,7 +197,7 @@ fn new_wal_dir_is_refused_until_the_log_is_moved() {
         )
     };
     assert_eq!(run("apply").0, Some(0));
-    let log = path("var/lib/holdfast/member/wal/0-0.wal");
+    let log = path("var/lib/holdfast/member/wal/0000000000000000-0000000000000000.wal");
     std::fs::create_dir_all(log.parent().expect("a directory")).expect("directory");
     std::fs::write(&log, "").expect("log");
     let config = "[node]\nwal_dir = \"/srv/wal\"\n";
@@ -209,7 +209,7 @@ fn new_wal_dir_is_refused_until_the_log_is_moved() {
         text.contains("mv /var/lib/holdfast/member/wal/*.wal /srv/wal/"),
         "{text}"
     );
-    std::fs::rename(&log, path("srv/wal/0-0.wal")).expect("moved");
+    std::fs::rename(&log, path("srv/wal/0000000000000000-0000000000000000.wal")).expect("moved");
     assert_eq!(run("apply").0, Some(0));
 }
 
@@ -250,5 +250,57 @@ fn schedule_that_never_fires_is_refused() {
         let (code, output) = apply(&["sh", "-c", "exec \"$@\" --config \"$0\"", &path], tree.path());
         assert_eq!(code != 0, is_refused, "{output}");
         assert_eq!(output.contains("no time in the future"), is_refused, "{output}");
+    }
+}
+
+/// Applies `settings` to `tree`. Returns the exit code and the output.
+fn apply_settings(tree: &Path, settings: &str) -> (i32, String) {
+    let config = tempfile::NamedTempFile::new().expect("temporary file");
+    std::fs::write(config.path(), settings).expect("configuration");
+    let path = config.path().display().to_string();
+    apply(&["sh", "-c", "exec \"$@\" --config \"$0\"", &path], tree)
+}
+
+#[test]
+#[ignore = "needs systemctl, systemd-sysusers and systemd-analyze"]
+fn directory_with_other_files_keeps_its_access() {
+    require!("systemctl", "systemd-sysusers", "systemd-analyze");
+    for (key, own) in [
+        ("node.data_dir", "create-store"),
+        ("node.wal_dir", "0.tmp"),
+        ("backup.dir", "displaced.json"),
+        ("tls.dir", "ca.crt"),
+    ] {
+        let (tree, settings) = (tree(), format!("{key} = '/data'\n"));
+        let dir = tree.path().join("data");
+        let mode = || dir.metadata().expect("directory").mode() & 0o777;
+        let share = || {
+            std::fs::set_permissions(&dir, PermissionsExt::from_mode(0o755)).expect("mode");
+            std::fs::write(dir.join("dump.sql"), "rows").expect("file");
+        };
+        std::fs::create_dir_all(dir.join("lost+found")).expect("directory");
+        std::fs::write(dir.join("aquota.user"), "").expect("file");
+        share();
+
+        let before = content(tree.path());
+        let (code, output) = apply_settings(tree.path(), &settings);
+        assert_ne!(code, 0, "{output}");
+        assert!(
+            output.contains("(dump.sql)") && output.contains("/data/holdfast"),
+            "{output}"
+        );
+        assert_eq!(content(tree.path()), before, "{output}");
+
+        std::fs::remove_file(dir.join("dump.sql")).expect("removed");
+        let (code, output) = apply_settings(tree.path(), &settings);
+        assert_eq!((code, mode() & 0o007), (0, 0), "{output}");
+        let at_boot = std::fs::read_to_string(tree.path().join("usr/lib/tmpfiles.d/holdfast.conf")).expect("written");
+        assert!(!at_boot.contains("/data"), "{at_boot}");
+
+        // The other program arrives later.
+        std::fs::write(dir.join(own), "").expect("file");
+        share();
+        let (code, output) = apply_settings(tree.path(), &settings);
+        assert_eq!((code, mode()), (0, 0o755), "{output}");
     }
 }

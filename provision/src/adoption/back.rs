@@ -98,7 +98,8 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
 
 /// Returns the units that depend on etcd, or refuses a return that could leave units stopped or remove members.
 fn check_surroundings(etcd: &Supervisor) -> Result<Dependents, CommandError> {
-    etcd.check_next_start()
+    etcd.check_installed()
+        .and_then(|()| etcd.check_next_start())
         .map_err(|error| error.context("this host cannot return to etcd"))?;
     let units = UnitGraph::read()?;
     let (on_holdfast, dependents) = (units.requiring(paths::SERVER_UNIT), etcd.dependents()?);

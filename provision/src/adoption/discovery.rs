@@ -8,8 +8,9 @@ use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::{CLIENT_HTTP_URLS, MemberId, Spec};
 use crate::existing_etcd::{
     Dependents, Derived, EtcdServer, FileToCopy, Inheritance, RunningEtcd, Settings, Supervisor, effective_settings,
-    find_nested_data, tmpfiles_problem,
+    tmpfiles_problem,
 };
+use crate::host::MemberDirs;
 use crate::setup::observe::server_check;
 
 /// The etcd to take over, and the configuration derived from it.
@@ -192,16 +193,17 @@ fn check_directories(spec: &Spec, others: &[&EtcdServer]) -> Result<(), CommandE
         }
     }
 
-    // A stopped etcd has no process, so only its files show it.
-    let wal_dir = spec.wal_dir.as_ref().map(|dir| dir.as_path());
-    if let Some(nested) = find_nested_data(spec.data_dir.as_path(), wal_dir)? {
-        let cause = format!(
-            "{} is inside its directory, and has the data of another etcd, which would lose access to it",
-            nested.display()
-        );
-        return Err(CommandError::refused(cause).hint(Hint::text(
-            "move that data to a directory of its own, even if it is only an old copy",
-        )));
+    // That includes the data of a stopped etcd.
+    for (kind, dir) in MemberDirs::of(spec).with_kinds() {
+        let content = kind.content(dir)?;
+        if content.is_shared() {
+            let (dir, names) = (dir.display(), content.foreign_names());
+            let cause =
+                format!("{dir} has other files too ({names}), and only the user holdfast would have access to it");
+            return Err(CommandError::refused(cause).hint(Hint::text(format!(
+                "move them away, or give etcd a separate directory, such as {dir}/holdfast"
+            ))));
+        }
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::client::{MemberAddress, MemberClient, health};
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::MemberId;
-use crate::existing_etcd::{AdoptionRecord, EtcdServer, Inheritance, ownership};
+use crate::existing_etcd::{AdoptionRecord, EtcdServer, Inheritance, ownership, purge_guard};
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, prepare};
 use crate::host::{Host, HostError, UnitAction, systemd};
@@ -85,6 +85,7 @@ impl AdoptionRecord {
 
     /// Returns the data to etcd, waits until etcd is healthy, and starts the dependent units that have stopped.
     pub(crate) fn roll_back(&self, global: &GlobalArguments, output: &Output) -> Result<(), CommandError> {
+        self.keeper.check_installed()?;
         self.keeper.check_next_start()?;
         let mut prepared = prepare(global, WhenMissing::Refuse)?;
 
@@ -103,14 +104,14 @@ impl AdoptionRecord {
             }
         }
         prepared.host.reload_manager()?;
-        // At the next boot, systemd-tmpfiles would give the data directory back to holdfast. A later plan restores the file.
+        // The tmpfiles.d file of release 0.5.0 would give the data directory back to holdfast. A later plan restores the file.
         for file in &prepared.desired.files {
             if file.path.ends_with("/tmpfiles.d/holdfast.conf") && Path::new(&file.path).exists() {
                 prepared.host.remove_file(&file.path)?;
             }
         }
         for dir in &self.folders {
-            dir.restore()?;
+            dir.restore(prepared.facts.service_ids.map(|ids| ids.user))?;
         }
         self.keeper.restore()?;
         let endpoint = MemberAddress::local(&prepared.configuration.spec);
@@ -140,6 +141,7 @@ impl AdoptionRecord {
         self.start_dependents(output);
         // Until here, a failure starts holdfast again, which needs these dependencies.
         Inheritance::remove()?;
+        purge_guard::remove()?;
         Ok(AdoptionRecord::remove_records()?)
     }
 }

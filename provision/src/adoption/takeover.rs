@@ -21,7 +21,7 @@ use crate::command::confirm::{finish_plan_only, prompt_yes_no};
 use crate::command::{CommandError, Hint, rerun, shell_command};
 use crate::config::{Spec, exposure};
 use crate::existing_etcd::{
-    AdoptionRecord, ConfigManager, FileToCopy, Inheritance, Supervisor, detect_config_managers, ownership,
+    AdoptionRecord, ConfigManager, FileToCopy, Inheritance, Supervisor, detect_config_managers, ownership, purge_guard,
     write_private_file,
 };
 use crate::exit_code::Exit;
@@ -224,7 +224,7 @@ fn finish(global: &GlobalArguments, record: &AdoptionRecord, output: &Output) ->
         output.log(StepStatus::Warning, PHASE, &advice, json!({}));
     }
     output.line(&format!(
-        "Member {} of cluster {} runs holdfast on the data in {}. Keep that directory when you remove etcd's package: purging the package would delete it. Next: provision status",
+        "Member {} of cluster {} runs holdfast on the data in {}. Keep that directory when you remove etcd. Next: provision status",
         status.member_id, status.cluster_id, spec.data_dir
     ));
     Ok(Exit::Done)
@@ -421,6 +421,7 @@ impl Takeover<'_> {
 
     fn take_over(&self) -> Result<(), CommandError> {
         self.rollback.write()?;
+        purge_guard::install_if_missing(&self.discovered.spec, true)?;
         match &self.discovered.inheritance {
             Some(inheritance) => inheritance.install()?,
             // `--back` of release 0.4.0 leaves the drop-in of an earlier adoption.

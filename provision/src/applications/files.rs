@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::clock;
 use crate::command::CommandError;
 use crate::config::{ClientEntry, LeafRole, Tls};
-use crate::host::file_error;
+use crate::host::DirKind;
 use crate::pki::{ApplicationDir, ApplicationSettings, PkiError, RevokedUsers, SIGNER_PORT, TrustedCas, due_at};
 
 pub(crate) struct ApplicationFiles<'a> {
@@ -82,7 +82,7 @@ impl ApplicationFiles<'_> {
             }
         }
         for path in self.surplus() {
-            std::fs::remove_dir_all(&path).map_err(file_error("remove", path.display()))?;
+            DirKind::Application.remove(&path)?;
         }
         Ok(issued)
     }

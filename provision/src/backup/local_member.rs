@@ -108,11 +108,14 @@ impl<'a> LocalMember<'a> {
         }
 
         let account = RealHost::open(None)?.service_ids()?;
-        let lost_backup_dir = Some(self.spec.backup.dir.as_path()).filter(|dir| !dir.exists());
-        for dir in std::iter::once(self.data_dir())
-            .chain(self.wal_dir())
-            .chain(lost_backup_dir)
-        {
+        let mut dirs = Vec::new();
+        for (kind, dir) in self.dirs().with_kinds() {
+            if kind.may_take(dir, account.map(|ids| ids.user))? {
+                dirs.push(dir);
+            }
+        }
+        dirs.extend(Some(self.spec.backup.dir.as_path()).filter(|dir| !dir.exists()));
+        for dir in dirs {
             std::fs::create_dir_all(dir)
                 .and_then(|()| std::fs::set_permissions(dir, Permissions::from_mode(0o700)))
                 .and_then(|()| chown(dir, account.map(|ids| ids.user), account.map(|ids| ids.group)))

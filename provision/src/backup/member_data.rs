@@ -10,11 +10,11 @@ use super::snapshot::remove_tree;
 use super::{Author, BackupError};
 use crate::clock::{self, Deadline};
 use crate::config::{ByteSize, ClusterId, MemberId, cluster_id_from_flags};
-use crate::host::MemberDirs;
 use crate::host::space::{DATABASE_STEP, FileSystem};
 use crate::host::{
     CheckSummary, RestoreOptions, ServerTool, chown_like, copy_tree, exchange, file_error, sync_parent, tree_bytes,
 };
+use crate::host::{DirKind, MemberDirs};
 
 /// Directory of the member's data, inside the data directory.
 const MEMBER: &str = "member";
@@ -171,12 +171,8 @@ fn unique_timestamped_path(path: impl Fn(&str) -> PathBuf) -> (PathBuf, String) 
 
 /// The WAL's segment files, oldest first: their names start with their sequence number.
 fn segments(wal: &Path) -> Result<Vec<PathBuf>, BackupError> {
-    let entries = std::fs::read_dir(wal).map_err(file_error("read", wal.display()))?;
-    let mut files: Vec<PathBuf> = entries
-        .filter_map(|entry| Some(entry.ok()?.path()))
-        .filter(|path| path.is_file())
-        .collect();
-    files.sort();
+    let mut files = DirKind::Wal.content(wal)?.own;
+    files.retain(|path| path.is_file());
     Ok(files)
 }
 

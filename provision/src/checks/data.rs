@@ -8,13 +8,11 @@ use etcd_types::meta::{META_SIZE, find_meta, has_magic};
 use etcd_types::page::PAGE_SIZE_RANGE;
 
 use crate::config::Spec;
-use crate::host::is_set_aside;
-use crate::paths::{CA_COPY_NAME, STORE_REQUEST_NAME};
 
 /// The state of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum DataState {
-    /// Missing or empty.
+    /// There is no member. Other files are not its data.
     Empty,
     /// A member's database and log.
     Member,
@@ -22,44 +20,33 @@ pub(crate) enum DataState {
     Incomplete(&'static str),
     /// The database file was not written by etcd or holdfast.
     NotADatabase,
-    /// The directory contains unrelated files.
-    Foreign(String),
     /// The caller has no permission to read the directory.
     Unreadable,
 }
 
 /// Examines `data_dir`. `wal_dir` is given if the log is in a separate directory.
 pub(crate) fn data_state(data_dir: &Path, wal_dir: Option<&Path>) -> DataState {
-    let entries = match std::fs::read_dir(data_dir) {
-        Ok(entries) => entries,
+    match data_dir.join("member").symlink_metadata() {
+        Ok(_) => {}
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return DataState::Empty,
         Err(_) => return DataState::Unreadable,
-    };
-    // Ignore lost+found, which every new file system has, provision's files, and the data of a replaced member that was moved aside.
-    let names: Vec<String> = entries
-        .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
-        .filter(|name| {
-            !["lost+found", STORE_REQUEST_NAME, CA_COPY_NAME].contains(&name.as_str()) && !is_set_aside(name)
-        })
-        .collect();
-    if names.iter().any(|name| name == "member") {
-        let wal = wal_dir.map_or_else(|| data_dir.join("member/wal"), Path::to_owned);
-        if !data_dir.join("member/snap/db").is_file() {
-            return DataState::Incomplete("the database member/snap/db");
-        }
-        if !is_database(&data_dir.join("member/snap/db")) {
-            return DataState::NotADatabase;
-        }
-
-        // The server's spare segment, `N.tmp`, has no entries.
-        let is_segment = |entry: DirEntry| entry.path().extension().is_some_and(|extension| extension == "wal");
-        return match std::fs::read_dir(wal).map(|entries| entries.flatten().any(is_segment)) {
-            Ok(true) => DataState::Member,
-            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => DataState::Unreadable,
-            Ok(false) | Err(_) => DataState::Incomplete("the log"),
-        };
     }
-    names.into_iter().next().map_or(DataState::Empty, DataState::Foreign)
+
+    let wal = wal_dir.map_or_else(|| data_dir.join("member/wal"), Path::to_owned);
+    if !data_dir.join("member/snap/db").is_file() {
+        return DataState::Incomplete("the database member/snap/db");
+    }
+    if !is_database(&data_dir.join("member/snap/db")) {
+        return DataState::NotADatabase;
+    }
+
+    // The server's spare segment, `N.tmp`, has no entries.
+    let is_segment = |entry: DirEntry| entry.path().extension().is_some_and(|extension| extension == "wal");
+    match std::fs::read_dir(wal).map(|entries| entries.flatten().any(is_segment)) {
+        Ok(true) => DataState::Member,
+        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => DataState::Unreadable,
+        Ok(false) | Err(_) => DataState::Incomplete("the log"),
+    }
 }
 
 /// Whether one of the first two pages is a meta page. One of them may be damaged after a torn write. A file without any
@@ -96,6 +83,7 @@ fn meta_bytes(head: &[u8], offset: u64) -> Option<Vec<u8>> {
     head.get(start..start + META_SIZE).map(<[u8]>::to_vec)
 }
 
+/// Whether the host has a member's data, or may have it.
 pub(crate) fn has_data(spec: &Spec) -> bool {
     let wal = spec.wal_dir.as_ref().map(|dir| dir.as_path());
     data_state(spec.data_dir.as_path(), wal) != DataState::Empty
@@ -176,6 +164,7 @@ mod tests {
         assert_eq!(state(), DataState::Member);
         std::fs::remove_dir_all(path.join("member")).expect("remove");
         std::fs::write(path.join("notes"), "").expect("file");
-        assert_eq!(state(), DataState::Foreign("notes".to_owned()));
+        assert_eq!(state(), DataState::Empty);
+        assert_eq!(data_state(&path.join("notes"), None), DataState::Unreadable);
     }
 }

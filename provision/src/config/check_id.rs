@@ -332,9 +332,9 @@ checks! {
     DataState {
         name: "data.state",
         question: "What does the data directory contain?",
-        why: "A server cannot start with incomplete or foreign files, or it would start as a new member in place of the old one.",
+        why: "A server cannot start with incomplete files, or it would start as a new member in place of the old one.",
         measured: "The file names in the data directory and the first pages of the database.",
-        threshold: "ok: empty, or a complete member. Warns: other files. Fails: a member without its log or database, or a database file of another format.",
+        threshold: "ok: empty, or a complete member. Fails: a member without its log or database, or a database file of another format.",
         fix: "Restore a backup, or move the directory away to start over with an empty member. Do not delete it before you have a copy.",
         source: "etcd-backup-restore, which validates the data in a similar way before each start",
     }

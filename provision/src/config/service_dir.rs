@@ -4,23 +4,17 @@ use super::AbsolutePath;
 use super::load::Validator;
 use super::spanned::Spanned;
 
-/// Directories that are shared by many programs.
-const SHARED_DIRS: [&str; 9] = [
-    "/var",
-    "/var/lib",
-    "/var/backups",
-    "/var/log",
-    "/srv",
-    "/opt",
-    "/mnt",
-    "/media",
-    "/usr",
-];
+/// Directories for many programs that may still be empty. Their content gives the others away.
+const SYSTEM_DIRS: [&str; 5] = ["/var/backups", "/srv", "/opt", "/mnt", "/media"];
 /// Directories that must not be configured, because the units' sandbox hides or replaces them, or because their
 /// contents are lost at a reboot.
 const FORBIDDEN_DIRS: [&str; 13] = [
     "/home", "/root", "/tmp", "/var/tmp", "/run", "/var/run", "/proc", "/sys", "/dev", "/boot", "/etc", "/usr", "/bin",
 ];
+
+pub(crate) fn is_system_dir(dir: &AbsolutePath) -> bool {
+    SYSTEM_DIRS.contains(&dir.as_str())
+}
 
 pub(super) fn check_service_dir(
     key: &str,
@@ -35,7 +29,7 @@ pub(super) fn check_service_dir(
         );
         validator.reject(Some(dir.span()), message);
     }
-    if SHARED_DIRS.contains(&path.as_str()) {
+    if is_system_dir(path) {
         let message = format!(
             "{key} = \"{path}\" is shared with other programs, which would lose access to it; use a separate directory, such as \"{path}/holdfast\""
         );

@@ -10,11 +10,11 @@ use provision_base::subprocess::Subprocess;
 use serde::{Deserialize, Serialize};
 
 use super::next_start::{self, Source};
-use super::{Dependents, EtcdServer, Inheritance, ownership, shared_unit, stand_in};
+use super::{Dependents, EtcdServer, Inheritance, ownership, purge_guard, shared_unit, stand_in, unit_files};
 use crate::clock;
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::host::dependents::UnitGraph;
-use crate::host::{EtcdProcess, HostError, Target, UnitAction, file_error, sync_parent, systemd};
+use crate::host::{EtcdProcess, HostError, Target, UnitAction, file_error, split_words, sync_parent, systemd};
 
 /// The static pod manifest that kubeadm writes for kubelet.
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
@@ -130,6 +130,24 @@ impl RunningEtcd {
             format!("{unit} is a transient unit, which is gone once it has stopped; start etcd from a unit file")
         }))
     }
+}
+
+/// The unit file or the program of `unit`, if it is gone.
+fn missing_part(unit: &str) -> Result<Option<String>, HostError> {
+    let directives = unit_files::directives(&unit_files::search_path()?, unit, &[])?;
+    let Some(command) = directives.iter().rfind(|directive| directive.key == "ExecStart") else {
+        // systemd generates the unit of an init script only once the stand-in is gone.
+        let script = Path::new("/etc/init.d").join(unit.trim_end_matches(".service"));
+        let is_executable = script.metadata().is_ok_and(|found| found.mode() & 0o100 != 0);
+        return Ok((!is_executable).then(|| format!("the unit file of {unit}")));
+    };
+
+    let program = split_words(&command.value).into_iter().next().unwrap_or_default();
+    let program = program.trim_start_matches(['@', '-', ':', '+', '!']);
+    let is_in_other_root = directives.iter().any(|directive| directive.key.starts_with("Root"));
+    let is_gone =
+        program.starts_with('/') && !program.contains('%') && !is_in_other_root && !Path::new(program).exists();
+    Ok(is_gone.then(|| program.to_owned()))
 }
 
 /// Whether kubelet has a manifest for an etcd on this directory.
@@ -258,6 +276,22 @@ impl Supervisor {
         }
         move_file(MANIFEST, MANIFEST_ASIDE)?;
         EtcdServer::on(data_dir)?.map_or(Ok(()), |pod| wait_for_exit(pod.pid, "kubelet did not stop etcd"))
+    }
+
+    /// Fails if etcd or its settings have been removed since the takeover.
+    pub(crate) fn check_installed(&self) -> Result<(), CommandError> {
+        let missing = match self {
+            Supervisor::Unit(unit) => missing_part(unit)?,
+            Supervisor::Hand(started) if !started.program.exists() => Some(started.program.display().to_string()),
+            Supervisor::Hand(_) | Supervisor::StaticPod => None,
+        };
+        match missing {
+            Some(missing) => Err(
+                CommandError::refused(format!("etcd is no longer installed: {missing} is missing"))
+                    .hint(Hint::text("install it again, for example with apt install etcd-server")),
+            ),
+            None => purge_guard::check_settings(),
+        }
     }
 
     /// Fails if [`Supervisor::restore`] would start etcd with a setting that is meant for one start.

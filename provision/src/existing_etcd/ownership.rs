@@ -14,8 +14,8 @@ use super::stand_in::HEADER;
 use crate::config::Spec;
 use crate::host::systemd;
 use crate::host::{
-    Host, HostError, Ownership, RealHost, SavedOwnership, file_error, parent_dir, remove_if_present, replace_file,
-    service_can_access, sync_parent,
+    Host, HostError, MemberDirs, Ownership, RealHost, SavedOwnership, chown_tree, file_error, parent_dir,
+    remove_if_present, replace_file, service_can_access, sync_parent,
 };
 use crate::paths::{SERVER_UNIT, SERVICE_ACCOUNT};
 
@@ -56,7 +56,7 @@ pub(crate) fn remove_hooks() -> Result<(), HostError> {
     Ok(())
 }
 
-/// Gives the member's directories to the service's account, unless an etcd runs on them.
+/// Gives the member's files to the service's account, unless an etcd runs on them.
 pub(crate) fn claim(spec: &Spec) -> Result<(), HostError> {
     if let Some(etcd) = EtcdServer::all()?.iter().find(|etcd| etcd.shares_directory_with(spec)) {
         return Err(HostError::NotServing(format!("an etcd runs on the data in {etcd}")));
@@ -66,13 +66,23 @@ pub(crate) fn claim(spec: &Spec) -> Result<(), HostError> {
         .ok_or(HostError::NoServiceAccount(SERVICE_ACCOUNT))?;
 
     // The server reports a missing directory itself.
-    let dirs = std::iter::once(&spec.data_dir).chain(&spec.wal_dir);
-    for dir in dirs.map(|dir| dir.as_path()).filter(|dir| dir.exists()) {
-        SavedOwnership::capture(dir)?.chown(ids.user, ids.group)?;
-        Subprocess::new("chmod")
-            .args(["-R", "u+rwX,go=", "--"])
-            .arg(dir)
-            .run()?;
+    let dirs = MemberDirs::of(spec).with_kinds();
+    for (kind, dir) in dirs.filter(|(_, dir)| dir.exists()) {
+        let content = kind.content(dir)?;
+        SavedOwnership::capture(dir)?.open_parents()?;
+
+        // A shared directory keeps its mode, and its owner too unless the server cannot run otherwise.
+        let chmod = || Subprocess::new("chmod");
+        if !content.is_shared() || service_can_access("-w", dir) != Some(true) {
+            std::os::unix::fs::chown(dir, Some(ids.user), Some(ids.group))
+                .map_err(file_error("set the owner of", dir.display()))?;
+            let mode = if content.is_shared() { "u+rwx" } else { "u+rwx,go=" };
+            chmod().args([mode, "--"]).arg(dir).run()?;
+        }
+        for entry in content.own.iter().filter(|entry| !entry.is_symlink()) {
+            chown_tree(entry, ids.user, ids.group)?;
+            chmod().args(["-R", "u+rwX,go=", "--"]).arg(entry).run()?;
+        }
     }
     Ok(())
 }

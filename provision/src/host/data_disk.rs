@@ -11,7 +11,7 @@ use provision_base::subprocess::Subprocess;
 use serde_json::json;
 
 use super::partition::grow_partition;
-use super::{HostError, Ownership, data_move, file_error, instance_disk, replace_file, systemd};
+use super::{DirKind, HostError, Ownership, data_move, file_error, instance_disk, replace_file, systemd};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{AbsolutePath, DataDisk, Spec};
 use crate::host::render::data_mount;
@@ -123,7 +123,7 @@ pub(crate) fn pending_data_device(spec: &Spec) -> Option<PathBuf> {
 /// Changes nothing.
 ///
 /// # Errors
-/// When the configured disk is missing and cannot be formatted, or it would hide data.
+/// When the configured disk is missing and cannot be formatted, or it would hide data or other programs' files.
 pub(crate) fn check_data_disk(spec: &Spec) -> Result<(), CommandError> {
     let Some(disk) = &spec.data_disk else {
         return Ok(());
@@ -142,6 +142,21 @@ pub(crate) fn check_data_disk(spec: &Spec) -> Result<(), CommandError> {
             );
         }
         return Ok(());
+    }
+
+    // A host that has used the disk must get it back, whatever was written below the mount point meanwhile.
+    let (mount_unit, _) = data_mount(spec, disk)?;
+    if !Path::new(paths::UNIT_DIR).join(mount_unit).exists() {
+        let content = DirKind::Data.content(dir.as_path())?;
+        if content.is_shared() {
+            let names = content.foreign_names();
+            return Err(CommandError::refused(format!(
+                "the disk {label} would hide the files of other programs in {dir} ({names})"
+            ))
+            .hint(Hint::text(format!(
+                "move them away, or set node.data_dir to a separate directory, such as \"{dir}/holdfast\""
+            ))));
+        }
     }
 
     if by_label(disk).exists() {

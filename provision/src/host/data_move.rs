@@ -1,18 +1,20 @@
 //! Moves a member's data to a data disk that was added later.
 //!
 //! A drop-in keeps the server from starting for the whole move, also after a power failure, so it never sees a partial
-//! copy or an empty directory. The old directory is renamed once the copy is complete. Therefore an interrupted move
-//! copies again if the old directory is still there, and otherwise only mounts the disk.
+//! copy or an empty directory. The old data is moved aside once the copy is complete. Therefore an interrupted move
+//! copies again if the old data is still there, and otherwise only mounts the disk.
 
 use std::fs;
+use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use provision_base::subprocess::Subprocess;
 
 use super::data_disk::{by_label, is_mount_point, mount};
+use super::set_aside::{aside_path, move_entries};
 use super::{
-    HostError, Ownership, Target, UnitAction, file_error, parent_dir, remove_if_present, replace_file, set_aside,
+    DirKind, HostError, Ownership, Target, UnitAction, file_error, parent_dir, remove_if_present, replace_file,
     sync_parent, systemd, tree_bytes,
 };
 use crate::clock;
@@ -34,7 +36,7 @@ pub(crate) fn pending(spec: &Spec) -> Option<&DataDisk> {
     spec.data_disk.as_ref().filter(|_| is_pending())
 }
 
-/// Moves the data, and starts the server again if the move has stopped it. Returns the renamed old directory, unless an
+/// Moves the data, and starts the server again if the move has stopped it. Returns the place of the old data, unless an
 /// interrupted move had got that far.
 ///
 /// # Errors
@@ -59,7 +61,7 @@ pub(crate) fn run(spec: &Spec, disk: &DataDisk) -> Result<Option<PathBuf>, Comma
             resume_server()?;
             return Err(error);
         }
-        old = set_aside(dir, "member", clock::unix_seconds())?;
+        old = move_beside(dir)?;
     }
     mount(spec, disk)?;
     if !dir.join("member").exists() {
@@ -71,6 +73,25 @@ pub(crate) fn run(spec: &Spec, disk: &DataDisk) -> Result<Option<PathBuf>, Comma
     }
     resume_server()?;
     Ok(old)
+}
+
+/// Inside `dir`, the disk would hide the old data.
+fn move_beside(dir: &Path) -> Result<Option<PathBuf>, HostError> {
+    let to = aside_path(dir, clock::unix_seconds());
+    fs::create_dir_all(&to).map_err(file_error("create", to.display()))?;
+    copy_access(dir, &to)?;
+
+    // An interrupted move continues as long as `member` is there.
+    let mut entries = DirKind::Data.content(dir)?.own;
+    entries.sort_by_key(|path| path.ends_with("member"));
+    move_entries(&entries, to)
+}
+
+fn copy_access(from: &Path, to: &Path) -> Result<(), HostError> {
+    let like = fs::metadata(from).map_err(file_error("access", from.display()))?;
+    chown(to, Some(like.uid()), Some(like.gid()))
+        .and_then(|()| fs::set_permissions(to, like.permissions()))
+        .map_err(file_error("set the owner and mode of", to.display()))
 }
 
 fn copy_to_disk(dir: &Path, disk: &DataDisk) -> Result<(), CommandError> {
@@ -89,8 +110,19 @@ fn copy_to_disk(dir: &Path, disk: &DataDisk) -> Result<(), CommandError> {
 }
 
 fn copy_member(from: &Path, to: &Path, disk: &DataDisk, guard: &str) -> Result<(), CommandError> {
-    let entries = fs::read_dir(from).map_err(file_error("read", from.display()))?;
-    let copies: Vec<PathBuf> = entries.flatten().map(|entry| to.join(entry.file_name())).collect();
+    let on_disk = DirKind::Data.content(to)?;
+    if on_disk.is_shared() {
+        return Err(CommandError::refused(format!(
+            "the disk {} has files of other programs ({}), which would lose access to it, so nothing was moved",
+            disk.label,
+            on_disk.foreign_names()
+        ))
+        .hint(Hint::text("use a blank disk")));
+    }
+
+    let entries = DirKind::Data.content(from)?.own;
+    let copy_of = |entry: &PathBuf| to.join(entry.file_name().unwrap_or_default());
+    let copies: Vec<PathBuf> = entries.iter().map(copy_of).collect();
     let remove_copies = || Subprocess::new("rm").args(["-rf", "--"]).args(&copies).run();
     // The guard names the file system on which an interrupted move has left its partial copy.
     if fs::read_to_string(GUARD).is_ok_and(|found| found == guard) {
@@ -137,10 +169,12 @@ fn check_space(from: &Path, to: &Path, disk: &DataDisk) -> Result<(), CommandErr
     )))
 }
 
-/// Copies with owners and modes, including those of the directory itself, and syncs the copy.
+/// Copies our entries with their owners and modes, including those of the directory itself, and syncs the copy.
 fn copy_contents(from: &Path, to: &Path) -> Result<(), CommandError> {
-    let copy = Subprocess::new("cp").args(["--archive", "--no-target-directory", "--"]);
-    copy.args([from, to]).timeout(COPY_TIMEOUT).run()?;
+    let copy = Subprocess::new("cp").args(["--archive", "--"]);
+    let entries = DirKind::Data.content(from)?.own;
+    copy.args(&entries).arg(to).timeout(COPY_TIMEOUT).run()?;
+    copy_access(from, to)?;
     let sync = Subprocess::new("sync").arg("--file-system").arg(to);
     sync.timeout(COPY_TIMEOUT).run()?;
     Ok(())

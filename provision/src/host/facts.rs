@@ -8,7 +8,7 @@ use crate::host::render::jobs::PERSISTENT_TIMERS;
 use crate::host::render::{Access, DesiredState};
 use crate::host::running_settings::RunningSettings;
 use crate::host::state::{State, StateError};
-use crate::host::{Entry, Host, HostError, ServiceIds, Target, UnitFacts, systemd};
+use crate::host::{Entry, FileAttributes, Host, HostError, ServiceIds, Target, UnitFacts, systemd};
 use crate::paths;
 
 #[derive(Clone, Debug)]
@@ -101,6 +101,12 @@ impl Facts {
 
     pub(crate) fn is_live(&self) -> bool {
         self.target == Target::Live
+    }
+
+    /// Whether the directory's file system is known to insist on these attributes.
+    pub(crate) fn has_fixed_access(&self, path: &str, attributes: FileAttributes) -> bool {
+        let fixed = self.state.fixed_access.as_ref();
+        fixed.is_some_and(|fixed| fixed.path == path && fixed.attributes == attributes)
     }
 
     /// Whether the file's content differs from the desired content.

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use super::DirKind;
 use crate::config::{AbsolutePath, Spec};
 
 #[derive(Clone, Copy, Debug)]
@@ -16,6 +17,11 @@ impl<'a> MemberDirs<'a> {
             data: spec.data_dir.as_path(),
             wal: spec.wal_dir.as_ref().map(AbsolutePath::as_path),
         }
+    }
+
+    pub(crate) fn with_kinds(self) -> impl Iterator<Item = (DirKind, &'a Path)> {
+        let wal = self.wal.map(|dir| (DirKind::Wal, dir));
+        std::iter::once((DirKind::Data, self.data)).chain(wal)
     }
 
     pub(crate) fn database(&self) -> PathBuf {

@@ -28,6 +28,7 @@ pub(crate) mod maintenance;
 mod member_dirs;
 pub(crate) mod mount;
 pub(crate) mod os_update;
+mod own_entries;
 mod partition;
 pub(crate) mod prepare;
 pub(crate) mod read_only_usr;
@@ -60,6 +61,7 @@ pub(crate) use drop_ins::{
     Directive, DropInSetting, parse_directives, server_drop_ins, split_words, unit_drop_ins, unreadable_drop_ins,
 };
 pub(crate) use member_dirs::MemberDirs;
+pub(crate) use own_entries::{DirContent, DirKind};
 pub(crate) use real::RealHost;
 pub(crate) use replace::{Ownership, parent_dir, remove_if_present, replace_file, sync_parent};
 pub(crate) use secret::read_secret;
@@ -72,7 +74,7 @@ pub(crate) use server_tool::{
 pub(crate) use set_aside::{is_set_aside, set_aside};
 pub(crate) use signals::{catch_termination, ignore_hangup};
 pub(crate) use systemd::{main_pid, server_damage, unit_state};
-pub(crate) use tree::{SavedOwnership, chown_like, copy_tree, exchange, tree_bytes};
+pub(crate) use tree::{SavedOwnership, chown_like, chown_tree, copy_tree, exchange, tree_bytes};
 
 use provision_base::builder;
 use provision_base::package_manager::PackageManager;

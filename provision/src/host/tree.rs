@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use serde::{Deserialize, Serialize};
 
-use super::{HostError, file_error, sync_parent};
+use super::{DirKind, HostError, file_error, sync_parent};
 
 /// The recursion limit, which exceeds the depth of any member's data directory.
 const DEPTH_MAX: usize = 16;
@@ -44,7 +44,12 @@ fn copy_recursive(from: &Path, to: &Path, depth: usize) -> Result<(), HostError>
 /// Changes the owner of a directory and its contents to the owner of `like`.
 pub(crate) fn chown_like(path: &Path, like: &Path) -> Result<(), HostError> {
     let owner = std::fs::metadata(like).map_err(file_error("access", like.display()))?;
-    chown_recursive(path, owner.uid(), owner.gid(), DEPTH_MAX)
+    chown_tree(path, owner.uid(), owner.gid())
+}
+
+/// Follows no link.
+pub(crate) fn chown_tree(path: &Path, user: u32, group: u32) -> Result<(), HostError> {
+    chown_recursive(path, user, group, DEPTH_MAX)
 }
 
 /// A data directory, and its original owner.
@@ -74,15 +79,25 @@ impl SavedOwnership {
         })
     }
 
-    /// Changes the owner of the whole directory. The new owner can traverse the parent directories, but not list them.
-    pub(crate) fn chown(&self, user: u32, group: u32) -> Result<(), HostError> {
-        self.add_parent_mode_bits(0o011)?;
-        chown_recursive(&self.path, user, group, DEPTH_MAX)
+    /// Lets a new owner traverse the parent directories, but not list them.
+    pub(crate) fn open_parents(&self) -> Result<(), HostError> {
+        self.add_parent_mode_bits(0o011)
     }
 
-    /// Restores the original owner and modes.
-    pub(crate) fn restore(&self) -> Result<(), HostError> {
-        chown_recursive(&self.path, self.ids.0, self.ids.1, DEPTH_MAX)?;
+    /// Restores the original owner and modes. Release 0.5.0 has given all entries to `service_user`, not only ours.
+    pub(crate) fn restore(&self, service_user: Option<u32>) -> Result<(), HostError> {
+        let (user, group) = self.ids;
+        let is_taken = |path: &Path| {
+            path.symlink_metadata()
+                .is_ok_and(|found| Some(found.uid()) == service_user)
+        };
+        for entry in entries(&self.path, DEPTH_MAX)? {
+            if is_taken(&entry) || DirKind::Data.owns(&entry) || DirKind::Wal.owns(&entry) {
+                chown_tree(&entry, user, group)?;
+            }
+        }
+        std::os::unix::fs::lchown(&self.path, Some(user), Some(group))
+            .map_err(file_error("set the owner of", self.path.display()))?;
         self.add_parent_mode_bits(0)
     }
 

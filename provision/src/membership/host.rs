@@ -20,7 +20,7 @@ use crate::config::{ClusterId, ClusterRecord, HttpUrl, MemberId, MemberName, Rec
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
-use crate::host::{Host, UnitAction, attach_data_disk, data_origin, disk_steps, set_aside};
+use crate::host::{Host, MemberDirs, UnitAction, attach_data_disk, data_origin, disk_steps, set_aside};
 use crate::membership::results::{CancelledJoin, JoinedMember};
 use crate::membership::{DataDirContent, JoinEnvironment, JoinMode, JoinState, JoinStep, join_cluster, plan_steps};
 use crate::output::{Output, StepLine, StepStatus};
@@ -77,6 +77,9 @@ pub(super) fn join_if(
     let mut environment = HostJoinEnvironment::open(global, membership, mode, output)?;
     setup::confirm::exposure::refuse_unchosen(global, &environment.prepared)?;
     let pending = environment.show_plan(mode)?;
+    if pending != Exit::Done {
+        setup::confirm::refuse_shared_dirs(&environment.prepared)?;
+    }
     if membership.plan {
         return Ok(finish_plan_only(pending, output));
     }
@@ -359,10 +362,8 @@ impl<'a> HostJoinEnvironment<'a> {
         }
         let spec = &prepared.configuration.spec;
         let seconds = clock::unix_seconds();
-        let mut dirs: Vec<(&Path, &str)> = vec![(spec.data_dir.as_path(), "member")];
-        dirs.extend(spec.wal_dir.as_ref().map(|dir| (dir.as_path(), "wal")));
-        for (dir, inner) in dirs {
-            if let Some(to) = set_aside(dir, inner, seconds)? {
+        for (kind, dir) in MemberDirs::of(spec).with_kinds() {
+            if let Some(to) = set_aside(kind, dir, seconds)? {
                 self.output.progress(&format!("The old data is in {}", to.display()));
             }
         }
@@ -471,7 +472,6 @@ impl JoinEnvironment for HostJoinEnvironment<'_> {
             DataState::Member => DataDirContent::Member,
             DataState::Incomplete(what) => other(&format!("has incomplete member data, without {what}")),
             DataState::NotADatabase => other("has another file in place of the database"),
-            DataState::Foreign(name) => other(&format!("has {name}")),
             DataState::Unreadable => other("cannot be read"),
         };
         let url = MemberAddress::local(spec);

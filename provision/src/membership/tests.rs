@@ -329,6 +329,7 @@ impl FakeEnvironment {
             client: MemberAddress::local(&config::parse("", None).expect("defaults")),
             certificates: None,
             conflicts: Vec::new(),
+            shared_dirs: Vec::new(),
             disk: Vec::new(),
         };
         let plan = plan(&desired, &facts, &options);

@@ -13,7 +13,7 @@ use super::authority::PrivateKey;
 use super::{CertificateAuthority, LeafCertificate, PkiError, TrustedCas, verify_key_pair};
 use crate::command::{CommandError, Hint};
 use crate::config::{LeafRole, Tls};
-use crate::host::{Ownership, file_error, lock, remove_if_present, replace_file, sync_parent};
+use crate::host::{DirKind, Ownership, file_error, lock, remove_if_present, replace_file, sync_parent};
 use crate::{clock, paths};
 
 /// Size limit of a file in the directory; a bundle of two CAs or a certificate chain has a few KiB.
@@ -150,8 +150,13 @@ impl CertDir {
             !is_public && (Some(metadata.gid()) != self.owner.group || !has(needed << 3))
         };
         let pairs = LeafRole::ALL.map(|role| [self.certificate_path(role), self.key_path(role)]);
-        let paths = [self.path.clone(), self.bundle_path()]
-            .into_iter()
+        // A directory that other programs use too keeps its access.
+        let is_own = self.path.starts_with(paths::CONFIG_DIR)
+            || DirKind::Certificates
+                .content(&self.path)
+                .is_ok_and(|content| !content.is_shared());
+        let paths = (is_own.then(|| self.path.clone()).into_iter())
+            .chain([self.bundle_path()])
             .chain(pairs.into_iter().flatten());
         paths
             .filter(lacks_access)

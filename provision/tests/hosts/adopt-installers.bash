@@ -57,7 +57,7 @@ shared_and_linked_directories_are_refused() {
     expect 8 "is inside its directory" -- provision adopt --yes
     expect 8 "/srv/n4 is a symbolic link" -- provision adopt --yes --data-dir /srv/n4
     inside systemctl stop nested
-    expect 8 "has the data of another etcd" -- provision adopt --yes
+    expect 8 "has other files too (nested)" -- provision adopt --yes
     inside rm -r /srv/dcs/data/nested /srv/n4
 }
 

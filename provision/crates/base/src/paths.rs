@@ -37,7 +37,7 @@ pub const CLUSTER_FILE: &str = "/etc/holdfast/cluster.env";
 pub const DEFRAG_DISABLED: &str = "/etc/holdfast/defrag.disabled";
 /// The server's binary.
 pub const SERVER_BINARY: &str = "/usr/bin/holdfast";
-/// Default directory of the member's data; the unit's StateDirectory.
+/// Default directory of the member's data.
 pub const DATA_DIR: &str = "/var/lib/holdfast";
 /// The file in the data directory that lets the server create a store, once.
 pub const STORE_REQUEST_NAME: &str = "create-store";
@@ -93,7 +93,7 @@ pub const HOST_LOCK: &str = "/run/provision/lock";
 
 /// The sysusers file that declares the service user.
 pub const SYSUSERS_FILE: &str = "/usr/lib/sysusers.d/holdfast.conf";
-/// The tmpfiles configuration that declares the directories, so that they are created again after `/var` was wiped.
+/// The tmpfiles configuration that declares our fixed directories, so that they are created again after `/var` was wiped.
 pub const TMPFILES_FILE: &str = "/usr/lib/tmpfiles.d/holdfast.conf";
 /// Kernel settings.
 pub const SYSCTL_FILE: &str = "/etc/sysctl.d/60-holdfast.conf";

@@ -232,10 +232,6 @@ pub(super) fn data(spec: &Spec, measured: &Measurements) -> Finding {
                 "restore a backup, or set node.data_dir to the right directory; do not delete it before you have a copy",
             )
         }
-        DataState::Foreign(name) => {
-            Finding::new(id, Verdict::Warn, format!("{dir} contains {name}"), THRESHOLD)
-                .advice("use a separate directory for the database")
-        }
         DataState::Unreadable => unknown(id, THRESHOLD, format!("no permission to read {dir}"))
             .advice("run the check as root"),
     }

@@ -433,7 +433,6 @@ fn taken_port_firewall_and_bad_data_dir_are_reported() {
         (DataState::Member, Verdict::Ok),
         (DataState::Incomplete("the log"), Verdict::Fail),
         (DataState::NotADatabase, Verdict::Fail),
-        (DataState::Foreign("notes".to_owned()), Verdict::Warn),
         (DataState::Unreadable, Verdict::Unknown),
     ] {
         check(CheckId::DataState, expected, |m| m.data = state);

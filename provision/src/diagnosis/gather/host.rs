@@ -268,9 +268,17 @@ pub(super) fn find_obstacles_to_start(observer: Observer<'_>, observation: &mut 
         Err(error) => observation.read_errors.push(error.to_string()),
     }
     if let Ok(Some(user)) = User::from_name(paths::SERVICE_ACCOUNT) {
-        let all = [dirs.data].into_iter().chain(dirs.wal);
-        let wrong = all.filter(|dir| has_other_owner(dir, user.uid.as_raw()));
-        obstacles.dirs_with_wrong_owner = wrong.map(|dir| dir.display().to_string()).collect();
+        for (kind, dir) in dirs.with_kinds() {
+            // The advice changes the owner of all that is below these paths.
+            let paths = match kind.content(dir) {
+                Ok(content) if content.is_shared() => content.own,
+                Ok(_) => vec![dir.to_owned()],
+                Err(_) => Vec::new(),
+            };
+            let wrong = paths.iter().filter(|path| has_other_owner(path, user.uid.as_raw()));
+            let wrong = wrong.map(|path| path.display().to_string());
+            obstacles.dirs_with_wrong_owner.extend(wrong);
+        }
     }
 }
 
@@ -297,7 +305,7 @@ fn has_other_owner(dir: &Path, owner: u32) -> bool {
     };
     let mut paths = vec![dir.to_owned(), dir.join("member")];
     paths.extend(entries(dir).filter(|path| path.extension() == Some("wal".as_ref())));
-    for name in ["member", "member/snap", "member/wal"] {
+    for name in ["member", "member/snap", "member/wal", "snap", "wal"] {
         paths.extend(entries(&dir.join(name)));
     }
     paths

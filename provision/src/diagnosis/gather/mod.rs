@@ -155,7 +155,7 @@ impl<'a> Observer<'a> {
 
         match data_state(self.dirs.data, self.dirs.wal) {
             _ if observation.obstacles.is_disk_unmounted => Condition::Stopped,
-            DataState::Empty | DataState::Foreign(_) => Condition::Empty,
+            DataState::Empty => Condition::Empty,
             DataState::Incomplete(part) => Condition::Damaged(format!("{part} is missing")),
             DataState::NotADatabase => Condition::Damaged("another file is in place of the database".to_owned()),
             // The files of such a member are intact. Only its server finds out, from the leader.

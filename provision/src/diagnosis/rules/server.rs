@@ -148,7 +148,9 @@ fn explain_failure(observation: &Observation, server: &UnitReport, start: Remedy
     let may_lack_permission = server.errno.is_none() || has_failed_with(observation, &[Errno::EACCES, Errno::EPERM]);
     if may_lack_permission && !dirs_with_wrong_owner.is_empty() {
         // With the slash, chown follows a directory that is a link, but no link inside it.
-        let dirs = dirs_with_wrong_owner.iter().map(|dir| format!("{dir}/"));
+        let is_dir = |path: &str| !path.ends_with(".wal") && !path.ends_with(".tmp") && !path.ends_with(".json");
+        let with_slash = |path: &String| if is_dir(path) { format!("{path}/") } else { path.clone() };
+        let dirs = dirs_with_wrong_owner.iter().map(with_slash);
         let chown = shell_command!["chown", "-R", format!("{account}:")].args(dirs);
         return ("the server's files have the wrong owner".to_owned(), Remedy::run(chown));
     }

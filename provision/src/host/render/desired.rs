@@ -4,6 +4,7 @@ use super::jobs::jobs;
 use super::{backup, monitoring, os_update, pending, repair, templates};
 use crate::command::{ErrorKind, Failure, Hint};
 use crate::config::{Cluster, Spec, TlsMode};
+use crate::host::DirKind;
 use crate::paths::{self, SERVER_UNIT};
 
 /// The desired state of a target.
@@ -236,7 +237,7 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
         ),
         file(
             paths::TMPFILES_FILE,
-            templates::tmpfiles(&dirs)?,
+            templates::tmpfiles(&fixed_dirs(spec))?,
             PUBLIC,
             FileRole::NextBoot,
         ),
@@ -372,6 +373,15 @@ pub(crate) fn desired_units(spec: &Spec) -> Vec<DesiredUnit> {
         units.iter_mut().for_each(|unit| unit.enabled = false);
     }
     units
+}
+
+/// The directories that systemd-tmpfiles may create and correct at a boot. It would neither wait for the disk of a
+/// configured one, nor look for the files of other programs.
+fn fixed_dirs(spec: &Spec) -> Vec<DesiredDir> {
+    let configured = DirKind::configured(spec);
+    let mut dirs = dirs(spec);
+    dirs.retain(|dir| configured.iter().all(|(_, path)| path.as_str() != dir.path));
+    dirs
 }
 
 fn dirs(spec: &Spec) -> Vec<DesiredDir> {

@@ -230,9 +230,9 @@ fn units(case: &str) -> (tempfile::TempDir, Vec<PathBuf>) {
         _ => 0,
     };
     let data_disk = if ["tls", "full", "fleet"].contains(&case) { 2 } else { 0 };
-    let archive = usize::from(case == "full");
+    let archive = usize::from(paths.iter().any(|path| path.ends_with(super::ARCHIVE_UNIT)));
     let os_update = 2 * usize::from(case == "full");
-    let expected = 16 + renewal + data_disk + archive + os_update;
+    let expected = 17 + renewal + data_disk + archive + os_update;
     assert_eq!(paths.len(), expected, "server, services, timers");
     (dir, paths)
 }
@@ -339,4 +339,20 @@ fn spaces_and_percent_signs_are_quoted() {
         unit.contains("ETCD_ADVERTISE_CLIENT_URLS=http://%H:12379,http://127.0.0.1:12378"),
         "{unit}"
     );
+}
+
+/// No time zone changes between 04:00 and 22:00.
+#[test]
+fn default_schedules_are_safe_from_summer_time() {
+    let desired = super::desired::desired_for("os_updates.enabled = true");
+    let client_timer = include_str!("../../../../templates/etc/systemd/system/holdfast-client-renew.timer");
+    let files = desired.files.iter().map(|file| file.content.as_str());
+    let lines = files.chain([client_timer]).flat_map(str::lines);
+    let schedules = Vec::from_iter(lines.filter_map(|line| line.strip_prefix("OnCalendar=")));
+
+    assert!(schedules.len() >= 9, "{schedules:?}");
+    for schedule in schedules {
+        let time = schedule.rsplit(' ').next().expect("a word");
+        assert!(time == "UTC" || ("04:00".."22:00").contains(&time), "{schedule}");
+    }
 }

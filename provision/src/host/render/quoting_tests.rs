@@ -95,14 +95,9 @@ proptest! {
         if let Some(desired) = rendered("node", "data_dir", &value) {
             let unit = content(&desired, "/etc/systemd/system/holdfast.service");
             prop_assert_eq!(unit_words(unit, "RequiresMountsFor"), [value.clone()]);
-            if value != paths::DATA_DIR {
-                prop_assert_eq!(unit_words(unit, "ReadWritePaths"), [format!("-{value}")]);
-            }
+            prop_assert_eq!(unit_words(unit, "ReadWritePaths"), [format!("-{value}")]);
             let environment = content(&desired, paths::ENVIRONMENT_FILE);
-            prop_assert_eq!(variable(environment, "ETCD_DATA_DIR"), value.clone());
-            let tmpfiles = content(&desired, paths::TMPFILES_FILE);
-            let quoted = format!("d \"{}\" 0700 holdfast holdfast -", value.replace('%', "%%"));
-            prop_assert!(tmpfiles.lines().any(|line| line == quoted), "{}", tmpfiles);
+            prop_assert_eq!(variable(environment, "ETCD_DATA_DIR"), value);
         }
     }
 

@@ -34,8 +34,6 @@ struct ServerUnit<'a> {
     nice: i64,
     oom_score_adjust: i64,
     memory_low: Option<u64>,
-    /// Whether systemd creates the data directory (`StateDirectory=`).
-    state_directory: bool,
     /// Whether the data has a dedicated disk.
     data_disk: bool,
     /// Whether the host renews the certificates automatically.
@@ -226,7 +224,6 @@ fn render_server_unit(spec: &Spec, start: ServerStart) -> Result<String, RenderE
         nice: spec.resources.nice,
         oom_score_adjust: spec.resources.oom_score_adjust,
         memory_low: spec.resources.memory_low.map(|size| size.bytes()),
-        state_directory: spec.data_dir.as_str() == crate::paths::DATA_DIR,
         data_disk: spec.data_disk.is_some(),
         renews_certificates: spec.tls.is_renewed(),
         advertises_address: spec.listen.advertises_address(),

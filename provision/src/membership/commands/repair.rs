@@ -131,6 +131,7 @@ fn check_host(prepared: &PreparedTarget, view: &ClusterView) -> Result<(), Comma
     {
         return Err(refusal("provision plan shows conflicts"));
     }
+    setup::confirm::refuse_shared_dirs(prepared)?;
     let data_dir = &prepared.configuration.spec.data_dir;
     let largest = view.members.iter().flat_map(|it| &it.status).map(|it| it.size).max();
     if largest.is_some_and(|size| check_free_space(data_dir.as_path(), size).is_err()) {

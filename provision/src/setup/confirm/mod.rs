@@ -21,7 +21,7 @@ use crate::config::{CheckId, ClientEntry, Cluster};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::PreparedTarget;
-use crate::host::{Entry, Host, ServerBinary, check_data_disk, is_data_disk_unmounted};
+use crate::host::{Entry, Host, MemberDirs, ServerBinary, check_data_disk, is_data_disk_unmounted};
 use crate::output::{Output, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
 
@@ -62,6 +62,17 @@ pub(crate) fn show_warnings(prepared: &PreparedTarget, output: &Output) {
             output.log(StepStatus::Warning, "config", text, json!({ "note": text }));
         }
     }
+}
+
+/// For a command that changes the cluster before it plans the files and gives the member new data.
+pub(crate) fn refuse_shared_dirs(prepared: &PreparedTarget) -> Result<(), CommandError> {
+    if let Some(conflict) = super::observe::shared_dirs::find(prepared).conflicts.first() {
+        return Err(CommandError::refused(conflict.to_string()));
+    }
+    for (kind, dir) in MemberDirs::of(&prepared.configuration.spec).with_kinds() {
+        kind.may_take(dir, prepared.facts.service_ids.map(|ids| ids.user))?;
+    }
+    Ok(())
 }
 
 /// Refuses to create an empty store in place of one that is lost.

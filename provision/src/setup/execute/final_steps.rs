@@ -6,7 +6,7 @@ use crate::applications::{authentication, single_host};
 use crate::client::{MemberAddress, MemberClient, MemberStatus, MembershipClient};
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::{Cluster, Spec};
-use crate::existing_etcd::AdoptionRecord;
+use crate::existing_etcd::{AdoptionRecord, purge_guard};
 use crate::host::arguments::ConfigVersion;
 use crate::host::prepare::PreparedTarget;
 use crate::output::{Output, StepStatus};
@@ -51,7 +51,9 @@ pub(crate) fn execute(
             }
             FinalStep::FinishFirstBoot => first_boot_state::mark_done("an operator")?,
             FinalStep::ProtectAdoptedMember => {
-                if let Some(adoption) = AdoptionRecord::completed()? {
+                let adoption = AdoptionRecord::completed()?;
+                purge_guard::install_if_missing(spec, adoption.is_some())?;
+                if let Some(adoption) = adoption {
                     let warnings = adoption.keeper.add_missing_inheritance()?;
                     adoption.keeper.protect_member(spec.data_dir.as_path())?;
                     for warning in warnings {

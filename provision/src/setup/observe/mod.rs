@@ -8,6 +8,7 @@ pub(crate) mod overridden_edits;
 pub(crate) mod sandbox;
 pub(crate) mod schedules;
 pub(crate) mod server_check;
+pub(crate) mod shared_dirs;
 pub(crate) mod store;
 pub(crate) mod unit_overrides;
 
@@ -21,7 +22,7 @@ use crate::client::{MemberAddress, MemberClient, MemberStatus, MembershipClient}
 use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::Spec;
-use crate::existing_etcd::AdoptionRecord;
+use crate::existing_etcd::{AdoptionRecord, purge_guard};
 use crate::host::arguments::{ConfigVersion, GlobalArguments};
 use crate::host::disk_steps;
 use crate::host::prepare::{PreparedTarget, prepare};
@@ -49,6 +50,8 @@ pub(super) fn host(prepared: &PreparedTarget, goal: Goal, overwrite_drift: bool)
     conflicts.extend(schedules::conflicts(prepared));
     conflicts.extend(listeners::conflict(prepared));
     conflicts.extend(lowered_quota::conflict(spec, facts));
+    let shared = shared_dirs::find(prepared);
+    conflicts.extend(shared.conflicts);
 
     // A directory tree has neither certificates nor disks.
     let (mut certificates, mut disk) = (None, Vec::new());
@@ -69,6 +72,7 @@ pub(super) fn host(prepared: &PreparedTarget, goal: Goal, overwrite_drift: bool)
         has_store: store::exists(prepared) || facts.unit(SERVER_UNIT).ready,
         has_had_store: store::has_existed(prepared),
         conflicts,
+        shared_dirs: shared.paths,
         disk,
     }
 }
@@ -118,7 +122,11 @@ pub(crate) fn member_with(
     let (spec, facts) = (&prepared.configuration.spec, &prepared.facts);
 
     // An earlier release has adopted the member, or an installer has run since. Only root can read the record.
-    let is_unprotected = |adoption: AdoptionRecord| !adoption.keeper.is_member_protected(spec.data_dir.as_path());
+    let is_unprotected = || {
+        let adoption = AdoptionRecord::completed().ok().flatten();
+        purge_guard::is_missing(spec, adoption.is_some())
+            || adoption.is_some_and(|adoption| !adoption.keeper.is_member_protected(spec.data_dir.as_path()))
+    };
     Ok(MemberFacts {
         listed_peer_urls: status.as_ref().and_then(|status| peer_urls(spec, status).ok()),
         status,
@@ -128,7 +136,7 @@ pub(crate) fn member_with(
             .map(str::to_owned)
             .collect(),
         has_data: has_data(spec),
-        is_unprotected: facts.is_live() && AdoptionRecord::completed().ok().flatten().is_some_and(is_unprotected),
+        is_unprotected: facts.is_live() && is_unprotected(),
         clients,
         may_lack_authentication: false,
         is_first_boot_pending: first_boot_state::is_pending(),

@@ -47,6 +47,8 @@ pub(crate) struct PlanOptions {
     pub(crate) has_had_store: bool,
     /// The settings that cannot work on this host.
     pub(crate) conflicts: Vec<Conflict>,
+    /// The directories in which other programs have files. They keep their owner and mode.
+    pub(crate) shared_dirs: Vec<String>,
     /// What the data disk still needs.
     pub(crate) disk: Vec<DiskStep>,
 }
@@ -64,6 +66,7 @@ impl PlanOptions {
             has_store: false,
             has_had_store: false,
             conflicts: Vec::new(),
+            shared_dirs: Vec::new(),
             disk: Vec::new(),
         }
     }
@@ -227,9 +230,9 @@ impl PlanBuilder<'_> {
                     access: dir.access,
                 }),
                 Entry::Dir { attributes } => {
-                    let fixed = self.facts.state.fixed_access.as_ref();
-                    let is_fixed = fixed.is_some_and(|fixed| fixed.path == dir.path && fixed.attributes == *attributes);
-                    if !is_fixed && !access_matches(*attributes, dir.access, self.facts) {
+                    let keeps_access = self.options.shared_dirs.contains(&dir.path)
+                        || self.facts.has_fixed_access(&dir.path, *attributes);
+                    if !keeps_access && !access_matches(*attributes, dir.access, self.facts) {
                         self.steps.push(Step::SetAccess {
                             phase: Phase::Dirs,
                             path: dir.path.clone(),

@@ -48,6 +48,8 @@ pub(crate) enum ConflictKind {
     WithoutLog(String),
     /// A setting names a path that its unit cannot use; the text says why.
     OutsideSandbox(String),
+    /// A setting names a directory that other programs use too; the text says why.
+    SharedDir(String),
     /// The quota guard would be turned off while the database uses its reserve.
     InReserve { size: ByteSize, quota: ByteSize },
     /// The quota would be lowered so far that the database fills it.
@@ -100,7 +102,7 @@ impl fmt::Display for Conflict {
                 self.path,
                 move_commands(old, "*.wal", &self.path)
             ),
-            ConflictKind::OutsideSandbox(why) => formatter.write_str(why),
+            ConflictKind::OutsideSandbox(why) | ConflictKind::SharedDir(why) => formatter.write_str(why),
             ConflictKind::InReserve { size, quota } => write!(
                 formatter,
                 "without storage.quota_guard and its reserve, storage.quota = \"{quota}\" is too low for the database of {}, \

@@ -316,7 +316,7 @@ impl fmt::Display for FinalStep {
             FinalStep::EnableAuthentication => formatter.write_str("enable authentication, with the user root"),
             FinalStep::FinishFirstBoot => formatter.write_str("mark the first boot of this image as done"),
             FinalStep::ProtectAdoptedMember => formatter
-                .write_str("protect this member from the installer and the runbooks of the etcd that it has replaced, and keep that etcd's dependencies and network filter"),
+                .write_str("protect this member from the installer, the purge and the runbooks of the etcd that it has replaced, and keep that etcd's dependencies and network filter"),
         }
     }
 }

@@ -604,7 +604,14 @@ fn require_empty_dir(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
     let names = disk.list(dir).map_err(StorageError::io("list", dir))?;
     // Ignore names that belong to a new file system, to a member that uses `dir` as its data directory, or to an
     // interrupted attempt to create the log.
-    let is_ignorable = |name: &str| ["lost+found", "member"].contains(&name) || name.ends_with(".tmp");
+    let is_ignorable = |name: &str| {
+        let is_of_file_system = name == "lost+found" || name.starts_with('.') || name.contains("quota.");
+        is_of_file_system || name == "member" || name.ends_with(".tmp")
+    };
+    // `provision` has set an earlier log aside here, so the directory is the intended one.
+    if names.iter().any(|name| name.starts_with("wal.removed-")) {
+        return Ok(());
+    }
     match names.iter().find(|name| !is_ignorable(name)) {
         None => Ok(()),
         Some(name) => {

@@ -333,4 +333,7 @@ fn log_can_be_created_in_an_existing_dir() {
     other.open(&dir().join("passwd"), OpenMode::Create).unwrap();
     assert_fails(create(&other, LARGE), "passwd is in it");
     assert_eq!(other.list(dir()).unwrap(), ["passwd"]);
+
+    other.create_dir(&dir().join("wal.removed-7")).unwrap();
+    create(&other, LARGE).unwrap();
 }
