@@ -46,7 +46,7 @@ pub(super) fn adopt(dir: &CertDir, spec: &Spec, shares: &Shares, output: &Output
             StepStatus::Warning,
             format!(
                 "no member has given this host the CA's key; each renewal tries again ({}). If no member has the key, \
-                 put a copy into {}, or replace the CA: provision pki rotate-ca --cluster FILE",
+                 put a copy into {} and start holdfast-pki, or replace the CA: provision pki rotate-ca --cluster FILE",
                 shares.errors.join("; "),
                 dir.authority_path("ca.key").display()
             ),
