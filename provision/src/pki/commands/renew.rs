@@ -42,8 +42,14 @@ pub(super) fn run(
         return renew_kubeadm(dir.as_path(), &cert_dir, spec, arguments, output);
     }
 
+    // `rotate-ca --cluster` asks for new keys before it records the rotation, which another member's copy would undo.
+    let shares = if arguments.new_keys {
+        Ok(pki::Shares::default())
+    } else {
+        sharing::fetch(&cert_dir, spec)
+    };
+
     // A damaged record must not let the certificates expire, so its error waits for the renewal.
-    let shares = sharing::fetch(&cert_dir, spec);
     let _lock = lock_host(global)?;
     let shared = shares.and_then(|shares| sharing::adopt(&cert_dir, spec, &shares, output));
 
