@@ -84,7 +84,7 @@ pub(crate) fn copy_authority(
     for change in authority.changes(host.state.pki.rotation.as_ref()) {
         match change {
             AuthorityChange::Write(name, text) => {
-                remote.write_file(&authority_path(host, name), &text, Readers::None)?
+                remote.write_file(&authority_path(host, name), &text, Readers::None)?;
             }
             AuthorityChange::Remove(names) => remove_authority_files(host, &names)?,
             AuthorityChange::Trust(bundle) => {
