@@ -434,11 +434,9 @@ clone_becomes_a_store_of_its_own() {
 }
 
 lose_data_and_recover() {
-    pause_writer
     once_archived stop_server "$1"
     on "$1" find "$DATA" -mindepth 1 -delete
     recover_on "$1" 0 . --confirm "$CLUSTER_NAME"
-    resume_writer
 }
 
 # ---- Signs of life, and two histories
