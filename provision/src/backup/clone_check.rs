@@ -119,7 +119,7 @@ fn current_record(
 ) -> Result<MachineRecord, BackupError> {
     let author = Author::of_host(spec, state);
     let by_this_host = |meta: &&BackupMeta| meta.host.as_ref().is_some_and(|host| host.id == author.id);
-    let last_backup = repository.local_metas().filter(by_this_host).next_back();
+    let last_backup = repository.local_metas().rfind(by_this_host);
 
     // Every backup has a copy of the record. The check is repeated, because that copy may be outdated.
     let from_backup = || {
