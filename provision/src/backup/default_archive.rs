@@ -56,7 +56,10 @@ impl LocalBackups<'_> {
             return Vec::new();
         }
         let is_marked = |backup: &&BackupInfo| self.dir.join(&backup.name).join(MARKER).exists();
-        own.iter().filter(is_marked).cloned().collect()
+
+        // A base whose metadata cannot be read stays, like any such backup.
+        let readable = own.iter().filter(|backup| backup.unreadable.is_none());
+        readable.filter(is_marked).cloned().collect()
     }
 
     /// Makes the new backup at `path` a base. It stays a regular backup if its store has no other.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use provision_base::subprocess::Subprocess;
+use provision_base::subprocess::{Subprocess, SubprocessError};
 
 use crate::clock;
 
@@ -14,6 +14,8 @@ const POLLS_WITHOUT_UPDATE_MAX: f64 = 32.0;
 const DEFAULT_POLL: f64 = 64.0;
 /// In seconds. The time of the last update has no fractions.
 const AGE_TOLERANCE: f64 = 2.0;
+/// What chronyc prints on a host that has it installed, but runs another time service.
+const NO_DAEMON: &str = "Cannot talk to daemon";
 
 /// The state of the host's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,14 +25,19 @@ pub(crate) enum ClockSync {
     Unknown,
 }
 
-/// Queries chrony if it gives a complete report, and otherwise the kernel through systemd, which has to start a service for that.
+/// Queries chrony if it runs, and otherwise the kernel through systemd, which has to start a service for that.
 pub(crate) fn clock_sync() -> ClockSync {
-    if let Some(tracking) = chrony_tracking() {
-        let sources = chronyc(&["-n", "-c", "sources"]).unwrap_or_default();
-        if let Some(state) = from_chrony(&tracking, &sources, clock::unix_seconds()) {
-            return state;
+    // The kernel does not know chrony's offset, so its flag does not stand in for a report that has failed.
+    match Subprocess::new("chronyc").args(["-n", "tracking"]).run_unchecked() {
+        Err(SubprocessError::Missing { .. }) => {}
+        Err(_) => return ClockSync::Unknown,
+        Ok(tracking) if tracking.stdout_text().contains(NO_DAEMON) || tracking.stderr.contains(NO_DAEMON) => {}
+        Ok(tracking) => {
+            let sources = chronyc(&["-n", "-c", "sources"]).unwrap_or_default();
+            return from_chrony(&tracking.stdout_text(), &sources, clock::unix_seconds()).unwrap_or(ClockSync::Unknown);
         }
     }
+
     let query = Subprocess::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]);
     match query.run().map(|result| result.text()).as_deref() {
         Ok("yes") => return ClockSync::Synchronised,

@@ -153,7 +153,7 @@ pub(super) fn clock(measured: &Measurements) -> Finding {
                 "check that a time service runs and reaches its servers (chronyc sources, timedatectl timesync-status); if there is none, install chrony, or let provision check --fix enable systemd-timesyncd. Leases and certificates depend on the clock",
             )
         }
-        ClockSync::Unknown => unknown(id, THRESHOLD, "neither timedatectl nor chronyc responds")
+        ClockSync::Unknown => unknown(id, THRESHOLD, "the time service does not report its state")
             .advice("install chrony or enable systemd-timesyncd"),
     }
 }
