@@ -217,6 +217,8 @@ impl HostIdentity {
         let metas = Vec::from_iter(backups.iter().filter_map(|backup| backup.meta.as_ref()));
         let mut owners = self.owners(&metas, place);
         owners.is_shared |= backups.iter().any(|backup| backup.is_denied);
+        // An unreadable backup may be the only sign of an original.
+        owners.has_original |= backups.iter().any(|backup| backup.unreadable.is_some());
 
         let whose = Vec::from_iter(backups.iter().map(|backup| owners.whose(backup.meta.as_ref())));
         let select = |is_wanted: &dyn Fn(Owner, &BackupInfo) -> bool| {

@@ -187,7 +187,8 @@ fn own_incarnation(local: LocalBackups<'_>) -> Result<Option<StoragePrefix>, Bac
     let backups = local.own()?;
 
     // An unreadable backup may be the newest one.
-    let is_newest_enough = host.incarnation.is_none() && backups.iter().all(|backup| backup.unreadable.is_none());
+    let all = crate::backup::list(local.dir)?;
+    let is_newest_enough = host.incarnation.is_none() && all.iter().all(|backup| backup.unreadable.is_none());
     Ok(backups
         .iter()
         .rev()
