@@ -16,7 +16,7 @@ use tonic::Status;
 
 const OURS: Product = Product::Holdfast;
 
-/// Starts three members, writes some keys, and flips a bit in a follower's data where no checksum covers it. Returns
+/// Starts three members, writes some keys, and flips a bit in a value of a follower. Returns
 /// the cluster, and that follower's index and id.
 async fn start_with_corrupt_follower(flags: &[&str]) -> (Cluster, usize, u64) {
     let mut cluster = PRODUCTION.cluster(&[OURS, OURS, OURS], flags).await;

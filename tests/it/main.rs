@@ -9,6 +9,7 @@ mod certificate_kinds;
 mod change_times;
 mod chaos;
 mod checkpoint;
+mod checksums;
 mod client_certificates;
 mod clients;
 mod cluster;

@@ -64,6 +64,14 @@ async fn assert_stops(cluster: &mut Cluster, index: usize) {
     cluster.wait_for_same_hash().await;
 }
 
+/// A role has no checksum, so only a comparison finds a change in it.
+async fn add_role(cluster: &Cluster) {
+    let role = AuthRoleAddRequest {
+        name: "the-reader".to_owned(),
+    };
+    cluster.members[0].client().auth.role_add(role).await.expect("added");
+}
+
 fn check(member: &Member) -> offline_tool::CommandOutput {
     offline_tool::run(["check".into(), "--data-dir".into(), member.dir().data()])
 }
@@ -87,10 +95,7 @@ async fn damaged_leader_or_follower_stops_and_the_others_continue() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_role_is_found() {
     let mut cluster = filled(3, &FREQUENT).await;
-    let role = AuthRoleAddRequest {
-        name: "the-reader".to_owned(),
-    };
-    cluster.members[0].client().auth.role_add(role).await.expect("added");
+    add_role(&cluster).await;
     flush(&cluster.members).await;
     flip(&cluster.members[1].dir().database(), "reader", Bit::InText);
     assert_stops(&mut cluster, 1).await;
@@ -144,6 +149,7 @@ async fn verdict_waits_for_the_third_member() {
 #[ignore = "slow"]
 async fn copy_of_a_damaged_leader_does_not_outvote_the_healthy_member() {
     let mut cluster = filled(3, &[&SMALL_LOG[..], &FREQUENT].concat()).await;
+    add_role(&cluster).await;
     cluster.members[2].terminate();
     let client = cluster.members[0].client();
     for _ in 0..200 {
@@ -156,7 +162,7 @@ async fn copy_of_a_damaged_leader_does_not_outvote_the_healthy_member() {
     flush(&cluster.members[..2]).await;
     let status = cluster.members[0].client().status().await;
     let leader = usize::from(status.header.expect("a header").member_id != status.leader);
-    flip(&cluster.members[leader].dir().database(), "value-042", Bit::InText);
+    flip(&cluster.members[leader].dir().database(), "reader", Bit::InText);
     cluster.members[2].launch();
     cluster.members[2].wait_for_log_line(KEEPS_RUNNING, 0).await;
     cluster.members[2].restart().await;

@@ -70,6 +70,11 @@ impl Checks {
 
     /// No scrub finds damage, and a member has the same hashes as members had earlier, whatever it has compacted since.
     pub(crate) fn scrub(&mut self, id: u64, index: u64, view: &View) -> Result<(), String> {
+        let checksums = view.verify_all_checksums().map_err(|error| error.to_string())?;
+        if let Some(problem) = checksums.problem() {
+            return Err(format!("member {id}: {problem}"));
+        }
+
         let hash = |part: DataPart| part.hash(view, index).map_err(|error| format!("member {id}: {error}"));
         for (part, expected) in self.scrubbed.range(..=index).rev().take(2).flat_map(|(_, parts)| parts) {
             if hash(*part)?.is_some_and(|found| found != *expected) {

@@ -42,6 +42,14 @@ pub fn flip(database: &Path, text: &str, bit: Bit) {
     }
 }
 
+/// Changes `text` in the file of a stopped member as if etcd had owned the file then: no checksum shows the change.
+pub fn flip_without_checksums(database: &Path, text: &str) {
+    flip(database, text, Bit::InText);
+
+    // With another name, the bucket of the checksums is that of some other program.
+    flip(database, "Checksums", Bit::InText);
+}
+
 /// Writes a key, and makes the member lose that revision while it keeps its applied index, as etcd can in a power cut.
 ///
 /// # Panics

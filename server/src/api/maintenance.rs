@@ -352,6 +352,9 @@ fn database_hash(committed: &Committed) -> Result<u32, StorageError> {
         let Ok(text) = std::str::from_utf8(&name) else {
             continue;
         };
+        if text == mvcc::CHECKSUM_BUCKET {
+            continue;
+        }
         let bucket = committed.bucket(text)?.expect("the bucket was listed");
         hash = crc32c::crc32c_append(hash, &name);
         let is_meta = name == schema::META.as_bytes();

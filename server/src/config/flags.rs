@@ -242,7 +242,7 @@ flags! {
         STATUS_PAGE: Boolean = "status-page" "BOOL" "false",
             "serve a page for browsers at /status: members, space, history of keys";
         SCRUB_INTERVAL: Time = "scrub-interval" "TIME" "24h",
-            "interval in which this member compares all its data with the others; 0 disables";
+            "interval in which this member verifies all its data, also with the others; 0 disables";
         CORRUPT_CHECK_TIME: Time = "corrupt-check-time" "TIME" "0",
             "interval at which the leader compares the members' data; 0 disables";
         COMPACT_HASH_CHECK_TIME: Time = "compact-hash-check-time" "TIME" "1m",

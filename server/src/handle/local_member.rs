@@ -10,11 +10,12 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 use consensus::{NodeId, Progress, Term};
 use member::{CopyMarker, Origin};
-use mvcc::Revision;
+use mvcc::{MvccError, Revision};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, CompactionRequest, InternalRaftRequest, Request as V2Request, ResponseHeader};
-use state_machine::{Alarm, AlarmKind, ApplyError, CommandResult, MemberId, RequestError};
+use state_machine::{Alarm, AlarmKind, ApplyError, CommandResult, MemberId, RequestError, StateMachineError};
 use storage::disk::Disk;
+use storage::without_advice;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -296,10 +297,14 @@ impl LocalMember {
     }
 
     /// Maps a failed read to a status. If the read found corruption, this also stops the member, because nothing that
-    /// the member sends to clients or other members could be trusted.
+    /// the member sends to clients or other members could be trusted. A quarantined record is the exception: the scrub
+    /// knows it, and decides whether the member stops.
     pub(crate) fn handle_read_error(&self, error: impl Into<ApplyError>) -> Status {
         match error.into() {
             ApplyError::Rejected(refusal) => status::from_request_error(refusal),
+            ApplyError::Fatal(StateMachineError::Mvcc(fault @ MvccError::Quarantined { .. })) => {
+                Status::data_loss(without_advice(&fault.to_string()))
+            }
             ApplyError::Fatal(fault) => {
                 let data_loss = Status::data_loss(fault.to_string());
                 // Sending only fails if the member is already stopping, so the error is ignored.

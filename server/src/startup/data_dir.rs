@@ -19,6 +19,7 @@ use crate::revision_log::Incarnation;
 use crate::startup::bootstrap::{self, BootstrapState, ClusterQuerier, ForceNewClusterPlan};
 use crate::startup::start_error::StartError;
 use crate::startup::{managed_host, v2_keys};
+use crate::telemetry::damaged_records::log_damaged_records;
 
 /// Everything that the threads of a member start with.
 pub(crate) struct OpenedDataDir {
@@ -162,6 +163,9 @@ fn reopen(
     querier: &dyn ClusterQuerier,
 ) -> Result<OpenedDataDir, StartError> {
     let reopened = member::reopen(disk, paths, settings(config), ETCD_VERSION, log_notice)?;
+    if config.corruption_checks.scrub.is_some() {
+        log_damaged_records(&reopened.verify_checksums_if_small()?);
+    }
     let found = reopened.initial();
     v2_keys::check(config, disk, &reopened, querier)?;
     let RecoveredDataDir {

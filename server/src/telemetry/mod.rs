@@ -1,6 +1,7 @@
 //! Logs, metrics and request traces.
 
 pub(crate) mod client_certificates;
+pub(crate) mod damaged_records;
 mod log_queue;
 pub(crate) mod logging;
 pub(crate) mod metrics;

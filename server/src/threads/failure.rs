@@ -66,7 +66,8 @@ impl NodeFailure {
         match self {
             NodeFailure::Outvoted(damage) => Some(damage.clone()),
             NodeFailure::State(StateMachineError::Mvcc(
-                error @ (MvccError::ChangedKey { .. } | MvccError::MissingRecord { .. }),
+                error
+                @ (MvccError::ChangedKey { .. } | MvccError::MissingRecord { .. } | MvccError::Quarantined { .. }),
             )) => Some(without_advice(&error.to_string()).to_owned()),
             _ => None,
         }

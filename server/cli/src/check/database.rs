@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 
 use bytes::Bytes;
-use mvcc::{ChangePosition, KeyValue, LeaseId, RecordKey, Revision};
+use mvcc::{CHECKSUM_BUCKET, ChangePosition, ChecksumReport, KeyValue, LeaseId, RecordKey, Revision};
 use prost::Message;
 use proto::leasepb;
 use state_machine::{StateMachine, StateMachineError, schema};
@@ -16,6 +16,8 @@ use crate::{CommandError, READ_ONLY_SETTINGS};
 
 /// Maximum number of bytes of a key that an error message shows.
 const DISPLAY_BYTES_MAX: usize = 64;
+/// Maximum number of keys with changed values that an error message shows.
+const DISPLAY_KEYS_MAX: usize = 10;
 /// Number of records checked per pass; their keys take up to 400 MiB of memory. A file with more records is read in
 /// several passes.
 const RECORDS_PER_PASS: u64 = 2_000_000;
@@ -28,6 +30,8 @@ pub(super) struct DatabaseSummary {
     page_size: u32,
     /// Records in bucket `key`.
     records: u64,
+    /// Records that have a checksum. Those that etcd or release 0.5.0 has written last have none.
+    checksums: u64,
     /// Keys that exist.
     live_keys: u64,
     leases: usize,
@@ -48,6 +52,7 @@ impl DatabaseSummary {
             "pairs": self.pages.pairs,
             "keys": self.live_keys,
             "records": self.records,
+            "checksums": self.checksums,
             "revision": self.revision.0,
             "compact_revision": self.compacted.map(|revision| revision.0),
             "leases": self.leases,
@@ -74,6 +79,7 @@ impl fmt::Display for DatabaseSummary {
             "keys       {} exist, in {} records; revision {}, {compacted}",
             self.live_keys, self.records, self.revision
         )?;
+        writeln!(formatter, "checksums  {} of the records have one", self.checksums)?;
         writeln!(formatter, "leases     {}, with {} keys", self.leases, self.leased_keys)
     }
 }
@@ -117,10 +123,15 @@ pub(super) fn check_contents(committed: &Committed, path: &Path) -> Result<Datab
             view.live_keys().saturating_sub(bump_records)
         )));
     }
+
+    // 4. Checksums. They come last, because the other checks say more about the damage that they find.
+    let checksums = view.verify_all_checksums().map_err(|error| damaged(error.into()))?;
+    require_matching(&checksums, committed, path)?;
     Ok(DatabaseSummary {
         pages,
         page_size: committed.meta().page_size,
         records: counts.records,
+        checksums: checksums.verified,
         live_keys: counts.live_keys,
         leases: leases.len(),
         leased_keys: counts.leased_keys,
@@ -128,6 +139,28 @@ pub(super) fn check_contents(committed: &Committed, path: &Path) -> Result<Datab
         compacted: view.compact_revision(),
         applied: machine.applied().index,
     })
+}
+
+/// Reports the page of the first mismatch, and the keys of some changed values.
+fn require_matching(checksums: &ChecksumReport, committed: &Committed, path: &Path) -> Result<(), CommandError> {
+    let Some(problem) = checksums.problem() else {
+        return Ok(());
+    };
+    let (name, stored_key) = match checksums.damage.first() {
+        Some(first) => {
+            let (key, length) = RecordKey::live(first.position).encode();
+            (schema::KEY, key[..length].to_vec())
+        }
+        None => (CHECKSUM_BUCKET, checksums.damaged_chunks[0].to_vec()),
+    };
+    let bucket = committed.bucket(name)?.expect("the bucket was just read");
+
+    let keys = checksums.damage.iter().filter_map(|damage| damage.key.as_deref());
+    let keys = keys
+        .take(DISPLAY_KEYS_MAX)
+        .map(|key| format!("; key {}", display_key(key)));
+    let what = problem + &String::from_iter(keys);
+    Err(BucketLocation { path, name, bucket }.damaged(&stored_key, "checksums", &what))
 }
 
 /// The file and bucket of a record, for error messages.

@@ -22,7 +22,7 @@ use super::{CommandError, ToolExit, host};
 /// Verify every page, record and checksum of a stopped member's data. Exits with 0 and a summary if there is no damage,
 /// otherwise with 3 and the first damage. It is read-only.
 ///
-/// Keys and values have no checksum in the database file, which has etcd's format. To verify them, compare
+/// Records that etcd has written have no checksum until Holdfast has started on them. To verify those, compare
 /// `holdfast hashkv` with other members or an earlier result.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {

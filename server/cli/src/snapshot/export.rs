@@ -12,12 +12,12 @@ use std::sync::Arc;
 
 use consensus::{Entry, Index};
 use holdfast_server::config::ETCD_VERSION;
-use member::{DataDirError, DataDirPaths, require_undamaged};
+use member::{DataDirError, DataDirPaths, RecoveredDataDir, require_undamaged};
 use serde_json::json;
 use state_machine::{LogPosition, StateMachine};
 use storage::disk::Disk;
 use storage::disk::real::RealDisk;
-use storage::{StorageError, Store, wal};
+use storage::{StorageError, Store, open_read_only, wal};
 
 use super::archive::LogArchive;
 use super::file::{SnapshotFile, SnapshotWriter, with_suffix};
@@ -39,7 +39,7 @@ pub(super) struct Arguments {
     /// Also apply these segments of the log archive, which must continue the member's committed entries.
     #[arg(long, value_name = "DIR")]
     log: Option<PathBuf>,
-    /// Use this backup of the same incarnation in place of the member's damaged database.
+    /// Repair the member's damaged database with this backup of the same incarnation.
     #[arg(long, value_name = "FILE")]
     database: Option<PathBuf>,
     /// Save the database alone, which may lack the last writes. Fails unless the write-ahead log is missing or damaged.
@@ -58,19 +58,16 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
 
     // 1. Open a copy as the server does at its start. A server that waits for a quorum locks the original.
     let copy = WorkingCopy::create(&original, &arguments.output)?;
-    match &arguments.database {
-        Some(backup) => {
-            if copy.0.db.exists() {
-                fs::remove_file(&copy.0.db).map_err(StorageError::io("remove", &copy.0.db))?;
-            }
-            copy_database(&*disk, &SnapshotFile::open(&*disk, backup)?, &copy.0.db)?;
-        }
-        None => require_undamaged(&*disk, &original.data).map_err(unusable)?,
+    if arguments.database.is_none() {
+        require_undamaged(&*disk, &original.data).map_err(unusable)?;
     }
     let (mut replay, entries, commit, owner) = if arguments.without_wal {
         (open_database_alone(&disk, &copy.0)?, Vec::new(), Index(0), None)
     } else {
-        let opened = member::reopen(&disk, &copy.0, SETTINGS, ETCD_VERSION, |_| ()).map_err(unusable)?;
+        let opened = match &arguments.database {
+            Some(backup) => reopen_with_backup(&disk, &copy.0, backup)?,
+            None => reopen(&disk, &copy.0).map_err(unusable)?,
+        };
         storage::check(opened.store.committed())?;
         let log = opened.initial();
         let metadata = &opened.log.recovered().metadata;
@@ -78,6 +75,9 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
         let replay = Replay::resume(opened.store, opened.machine);
         (replay, log.entries, log.hard_state.commit, Some(owner))
     };
+
+    // With changed records, the position still says how many writes another source lacks.
+    let checksums = replay.apply_loop.machine().view().verify_all_checksums()?;
 
     // Only the log has the IDs.
     let (own_id, cluster_id) = owner.unzip();
@@ -115,8 +115,55 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
         "committed_revision": committed_revision,
         "is_voter": is_voter,
         "other_voters": other_voters,
+        "damage": checksums.problem(),
     });
     Ok(format!("{summary}\n"))
+}
+
+fn reopen(disk: &Arc<dyn Disk>, copy: &DataDirPaths) -> Result<RecoveredDataDir, DataDirError> {
+    member::reopen(disk, copy, SETTINGS, ETCD_VERSION, |_| ())
+}
+
+/// Opens `copy` with `backup` in place of its damaged database, which undoes any damage. But the log may not reach back to
+/// the backup. The database then stays, if the backup has a copy of each record that differs from its checksum.
+fn reopen_with_backup(
+    disk: &Arc<dyn Disk>,
+    copy: &DataDirPaths,
+    backup: &Path,
+) -> Result<RecoveredDataDir, CommandError> {
+    let own = copy.data.join("damaged.db");
+    if copy.db.exists() {
+        fs::rename(&copy.db, &own).map_err(StorageError::io("rename", &copy.db))?;
+    }
+    copy_database(&**disk, &SnapshotFile::open(&**disk, backup)?, &copy.db)?;
+
+    let opened = match reopen(disk, copy) {
+        Err(error) if error.is_damage() && Store::exists(&**disk, &own)? => {
+            if !repair_records(disk, &own, &copy.db)? {
+                return Err(unusable(error));
+            }
+            fs::rename(&own, &copy.db).map_err(StorageError::io("rename", &own))?;
+            reopen(disk, copy)
+        }
+        opened => opened,
+    };
+
+    // The output needs this space.
+    if own.exists() {
+        fs::remove_file(&own).map_err(StorageError::io("remove", &own))?;
+    }
+    opened.map_err(unusable)
+}
+
+/// Returns whether `backup` had all that the database `damaged` needs.
+fn repair_records(disk: &Arc<dyn Disk>, damaged: &Path, backup: &Path) -> Result<bool, CommandError> {
+    let mut store = Store::open(disk.clone(), damaged)?;
+    let (backup, _lock) = open_read_only(&**disk, backup)?;
+    let Some(repairs) = mvcc::repair_records(store.committed(), &backup)? else {
+        return Ok(false);
+    };
+    store.commit(repairs)?;
+    Ok(true)
 }
 
 /// If the log is intact, the fault is in the database, which may even be that of another cluster.

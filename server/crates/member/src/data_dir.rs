@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use consensus::{ConfState, ConfigurationChange, Entry, HardState, Index, InitialState, NodeId, SnapshotMark};
-use mvcc::{Checkpoint, Revision};
+use mvcc::{Checkpoint, ChecksumReport, DamageKind, Revision};
 use state_machine::{
     Command, CommandError, LogPosition, MemberId, StateMachine, StateMachineSettings, schema, version_numbers,
 };
@@ -255,6 +255,38 @@ pub struct RecoveredDataDir {
 }
 
 impl RecoveredDataDir {
+    /// Compares the records with their checksums, if that does not delay the start noticeably. The member can start with
+    /// changed values, because it refuses to read them.
+    ///
+    /// # Errors
+    /// If a record has changed otherwise, or is missing. The key index is then wrong, and so may be any read.
+    pub fn verify_checksums_if_small(&self) -> Result<ChecksumReport, DataDirError> {
+        if self.store.committed().size_in_use() >= SMALL_DATABASE_BYTES {
+            return Ok(ChecksumReport::default());
+        }
+
+        let path = self.store.path().to_owned();
+        let report = match self.machine.view().verify_all_checksums() {
+            Ok(report) => report,
+            Err(source) => {
+                let source = source.into();
+                return Err(DataDirError::Database { path, source });
+            }
+        };
+        self.store.committed().release_resident_pages();
+
+        match report.damage.iter().find(|damage| damage.kind != DamageKind::Value) {
+            None => Ok(report),
+            Some(damage) => Err(DataDirError::Unusable {
+                path,
+                what: format!(
+                    "it is damaged: {damage}; {DAMAGE_ADVICE}. If there is no better copy, start with \
+                     --scrub-interval=0 to use it anyway"
+                ),
+            }),
+        }
+    }
+
     /// The initial state for consensus.
     #[must_use]
     pub fn initial(&self) -> InitialState {

@@ -5,7 +5,7 @@
 //! 1. `scheduledCompactRev` = C is added to the batch. Reads below C fail from now on.
 //! 2. The batch is committed before anything is deleted.
 //! 3. In steps, between which client requests and commits continue: old changes are removed from the index; then the
-//!    records up to C are read in order, hashed, and deleted if they are no longer needed.
+//!    records up to C are read in order, hashed, and deleted with their checksums if they are no longer needed.
 //! 4. `finishedCompactRev` = C is added to the batch with the last deletions.
 //!
 //! The records of a step may be read on another thread, because reading may block on the disk. This is safe because the
@@ -19,6 +19,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
+use crate::checksums::{self, DamageKind, PrunedChunks};
 use crate::error::{MvccError, RevisionError};
 use crate::hash::{Digest, HASHES_MAX, KeyHash};
 use crate::history::{KeyChange, record_survives};
@@ -93,6 +94,7 @@ pub struct CompactionStep {
 /// The result of a compaction step.
 pub struct ScanResult {
     deletions: Vec<Bytes>,
+    chunks: PrunedChunks,
     /// The size of the other records, which may share their pages with the deleted ones.
     kept_bytes: u64,
     /// Start of the next step; `None` if all records up to the compaction revision were read.
@@ -150,6 +152,7 @@ impl Store {
             live: LivePositions::default(),
         };
         self.put_mark(SCHEDULED_MARK, at);
+        self.checksums.close_chunk(&mut self.batch);
         self.state.compacted = Some(at);
         self.state.index.detach_from_views();
         match self.compaction.running {
@@ -253,6 +256,7 @@ impl Store {
         for key in scanned.deletions {
             self.batch.delete(KEY_BUCKET, key);
         }
+        scanned.chunks.add_to(&mut self.batch);
         match scanned.next {
             Some(next) => {
                 job.progress = CompactionPhase::Records(next, scanned.digest);
@@ -284,6 +288,7 @@ impl Store {
 
     fn finish_compaction(&mut self, at: Revision, digest: Option<Digest>) {
         self.put_mark(FINISHED_MARK, at);
+        checksums::mark_pruned(at, &mut self.batch);
         self.compaction.finishing = Some((at, self.batches.current));
         if let Some(digest) = digest {
             record_hash(&mut self.state.hashes, digest.finish(at));
@@ -297,13 +302,13 @@ impl Store {
 }
 
 impl Compaction {
-    /// Restores the progress from the marks in the file.
-    pub(crate) fn resume(scheduled: Option<Revision>, finished: Option<Revision>) -> Compaction {
+    /// Restores the progress from the marks in the file. A compaction continues once `batch` is durable.
+    pub(crate) fn resume(scheduled: Option<Revision>, finished: Option<Revision>, batch: u64) -> Compaction {
         let running = scheduled
             .filter(|scheduled| Some(*scheduled) > finished)
             .map(|at| CompactionJob {
                 at,
-                batch: 0,
+                batch,
                 hash_after: None,
                 progress: CompactionPhase::Index(Vec::new()),
                 live: LivePositions::default(),
@@ -400,8 +405,14 @@ impl CompactionStep {
                 deletions.push(Bytes::copy_from_slice(&stored_key));
             }
         }
+
+        // An index that was built without a lost record cannot show that the record is live. Its checksum is the evidence.
+        let is_lost = |position| state.quarantine.damage_at(position) == Some(DamageKind::Missing);
+        let is_kept = |position| live.binary_search(&position).is_ok() || is_lost(position);
+        let chunks = PrunedChunks::find(&state.committed, (from, next), at, is_kept)?;
         Ok(ScanResult {
             deletions,
+            chunks,
             kept_bytes,
             next,
             digest,

@@ -10,6 +10,8 @@ use crate::store::Store;
 const BATCHES_IN_SPACE_LEFT: u64 = 8;
 /// A batch may always copy `quota / BATCHES_MAX` bytes, because a full store needs its compaction most.
 const BATCHES_MAX: u64 = 500;
+/// Besides its records, a batch copies a few pages of checksums. That matters only with a quota of some megabytes.
+const CHECKSUM_BYTES_PER_BATCH: u64 = 3 * storage::PAGE_SIZE as u64;
 
 impl Store {
     /// Sets the size beyond which compactions must not grow the file; `None` for no limit.
@@ -24,7 +26,8 @@ impl Store {
             return false;
         };
         let needed = quota / BATCHES_MAX * BATCHES_IN_SPACE_LEFT;
-        self.space_left(quota) < needed && self.committed().size_held_by_readers() > needed
+        let is_space_low = self.space_left(quota) < needed + CHECKSUM_BYTES_PER_BATCH * BATCHES_IN_SPACE_LEFT;
+        is_space_low && self.committed().size_held_by_readers() > needed
     }
 
     /// How many more bytes the compaction may copy in the current batch.

@@ -52,6 +52,12 @@ pub enum MvccError {
         /// Position of the record in the history.
         position: ChangePosition,
     },
+    /// A record differs from its checksum. Other records can still be read.
+    #[error("the record at revision {position} has changed on disk, and is not served; {DAMAGE_ADVICE}")]
+    Quarantined {
+        /// Position of the record in the history.
+        position: ChangePosition,
+    },
     /// The index refers to a record that does not exist.
     #[error("the record at revision {position} is missing; {DAMAGE_ADVICE}")]
     MissingRecord {

@@ -19,6 +19,7 @@ mod shared_index;
 // Reading and writing.
 mod bump;
 mod checkpoint;
+mod checksums;
 mod compaction;
 mod compaction_space;
 mod hash;
@@ -34,6 +35,7 @@ mod write_txn;
 
 pub use bump::{bump_revision, last_record_revision};
 pub use checkpoint::{Checkpoint, IndexSnapshot, is_checkpoint_stale};
+pub use checksums::{CHECKSUM_BUCKET, ChecksumReport, Damage, DamageKind, repair_records};
 pub use compaction::{CompactionState, CompactionStep, ScanResult};
 pub use error::{MvccError, ReadError, RevisionError};
 pub use hash::KeyHash;

@@ -65,6 +65,15 @@ impl KeyValue {
         &self.record
     }
 
+    /// The record up to the first byte of its value, and the rest.
+    pub(crate) fn split_before_value(&self) -> (&[u8], &[u8]) {
+        if self.value.range().is_empty() {
+            (&self.record, &[])
+        } else {
+            self.record.split_at(self.value.range().start)
+        }
+    }
+
     /// The same pair with an empty value. Does not keep the memory of the value alive.
     pub fn without_value(&self) -> KeyValue {
         let fields = RecordFields {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use storage::{Bucket, Committed, ValueRef};
 
+use crate::checksums::Quarantine;
 use crate::error::{MvccError, ReadError, RevisionError};
 use crate::hash::KeyHash;
 use crate::key_index::Direction;
@@ -32,6 +33,7 @@ pub(crate) struct StoreState {
     pub(crate) compacted: Option<Revision>,
     /// Hashes stored by compactions, by ascending revision.
     pub(crate) hashes: Arc<Vec<KeyHash>>,
+    pub(crate) quarantine: Arc<Quarantine>,
 }
 
 impl StoreState {
@@ -46,6 +48,7 @@ impl StoreState {
             revision: self.revision,
             compacted: self.compacted,
             hashes: self.hashes.clone(),
+            quarantine: self.quarantine.clone(),
         }
     }
 
@@ -93,6 +96,7 @@ impl StoreState {
 
     /// The pair whose record is at `position`, which must come from the index.
     pub(crate) fn pair(&self, position: ChangePosition) -> Result<KeyValue, MvccError> {
+        self.quarantine.check(position)?;
         let record = if position.revision > self.committed_revision {
             self.recent.get(position).map(|found| found.record.clone())
         } else if let Some(records) = &self.records {
@@ -249,6 +253,12 @@ impl StoreState {
         positions: &LocatedKeys,
         read: impl Fn(LocatedKey<'_>, RecordRef<'s>) -> Result<T, MvccError>,
     ) -> Result<Vec<T>, MvccError> {
+        if self.quarantine.has_records() {
+            positions
+                .iter()
+                .try_for_each(|located| self.quarantine.check(located.position))?;
+        }
+
         // The file stores records in revision order, so read them in that order.
         let mut order: Vec<(Revision, usize)> = positions
             .iter()

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use storage::{Batch, Committed};
 
 use crate::checkpoint::{Checkpoint, IndexSnapshot};
+use crate::checksums::{self, ChecksumWriter};
 use crate::compaction::{Compaction, FINISHED_MARK, META_BUCKET, SCHEDULED_MARK};
 use crate::error::{MvccError, ReadError};
 use crate::range::{RangeQuery, RangeResult};
@@ -41,6 +42,7 @@ pub struct Store {
     pub(crate) state: StoreState,
     pub(crate) batch: Batch,
     pub(crate) batches: BatchTracker,
+    pub(crate) checksums: ChecksumWriter,
     pub(crate) compaction: Compaction,
     /// [`Store::written_bytes`] without the current batch.
     taken_bytes: u64,
@@ -72,7 +74,7 @@ pub struct OpenedStore {
 
 impl Store {
     /// Restores the store from a file. A compaction that was scheduled but not finished is resumed: see
-    /// [`Store::compaction_state`]. The first batch creates missing buckets.
+    /// [`Store::compaction_state`]. The first batch adds missing buckets and checksums.
     ///
     /// # Errors
     /// When the file cannot be read or contains invalid data.
@@ -100,6 +102,8 @@ impl Store {
             Some(checkpoint) => restore_from(checkpoint, records.as_ref(), compacted)?,
             None => restore(records.as_ref())?,
         };
+        // A resumed compaction prunes the checksums in the file, so it must wait for those of the first batch.
+        let awaited_batch = u64::from(checksums::add_missing(&committed, &mut batch)?);
         committed.release_resident_pages();
         let marks = compacted.unwrap_or(Revision::FIRST);
         let revision = restored.last.max(Revision::FIRST).max(marks);
@@ -112,6 +116,7 @@ impl Store {
             revision,
             compacted,
             hashes: Arc::default(),
+            quarantine: Arc::default(),
         };
         let store = Store {
             state,
@@ -120,7 +125,8 @@ impl Store {
                 current: 1,
                 in_flight: None,
             },
-            compaction: Compaction::resume(scheduled, finished),
+            checksums: ChecksumWriter::default(),
+            compaction: Compaction::resume(scheduled, finished, awaited_batch),
             taken_bytes: restored.tail_bytes,
         };
         Ok(OpenedStore {
@@ -220,6 +226,7 @@ impl Store {
     /// [`Store::batch_committed`] before taking the next batch.
     pub fn take_batch(&mut self) -> Batch {
         assert!(self.batches.in_flight.is_none(), "another batch is being committed");
+        self.checksums.flush(&mut self.batch);
         self.batches.in_flight = Some(self.state.revision);
         self.batches.current += 1;
         self.compaction.copied_bytes = 0;

@@ -45,6 +45,7 @@ impl View {
                 .into_iter()
                 .filter(move |position| *position >= from);
             return Ok(Box::new(positions.map(|position| {
+                self.state.quarantine.check(position)?;
                 let mut records = self.state.records_from(position)?;
                 let found = records.next().transpose()?;
                 let (at, record) = found
@@ -67,7 +68,8 @@ impl View {
             // Skip the record without a key that a revision bump leaves.
             let is_in_range = !key.is_empty() && keys.contains(key);
             let change = KeyChange::new(at.position, at.tombstone);
-            (is_in_range && self.survives_compaction(change, key)).then_some(Ok(event))
+            (is_in_range && self.survives_compaction(change, key))
+                .then(|| self.state.quarantine.check(at.position).map(|()| event))
         })))
     }
 }

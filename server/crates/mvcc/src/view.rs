@@ -95,6 +95,7 @@ impl View {
         let records = self.state.records_from(ChangePosition::first(from))?;
         Ok(records.map(|record| {
             let (key, record) = record?;
+            self.state.quarantine.check(key.position)?;
             Event::from_record(key, record)
         }))
     }

@@ -207,6 +207,7 @@ impl<'a> WriteTxn<'a> {
     fn add(&mut self, at: RecordKey, record: NewRecord) {
         let NewRecord { stored_key, pair } = record;
         self.store.batch.put(KEY_BUCKET, stored_key, pair.record().clone());
+        self.store.checksums.add(at.position, &pair, &mut self.store.batch);
         self.store.state.recent.push(at, pair.record().clone());
         if self.events.is_empty() {
             // Most transactions have only one change, so reserve space for exactly one event.

@@ -1,4 +1,4 @@
-//! The scrub: reads all of this member's data, and compares it with that of the other members.
+//! The scrub: reads all of this member's data, and compares it with its checksums and with the other members.
 //!
 //! Each member judges only itself, so a damaged member cannot stop a healthy one. A scrub runs after every start or
 //! snapshot, and once in each interval. The hashes of compactions cost nothing, and are compared as well. A difference
@@ -51,6 +51,9 @@ pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
     let Some(interval) = checks.scrub else {
         return std::future::pending().await;
     };
+    if member.state().view.has_damaged_records() {
+        record_damage(&member, "values have changed on disk");
+    }
     let suspected = Notify::new();
     tokio::join!(
         scrub_repeatedly(checks, member.clone(), interval, &suspected),
@@ -159,8 +162,8 @@ async fn new_copy(member: &LocalMember) {
     sleep(START_DELAY).await;
 }
 
-/// Runs all steps, up to the first damage.
-async fn scrub(member: &LocalMember, interval: Duration, pause_factor: u32) -> Outcome {
+/// Runs all steps, up to the first damage. After a changed record it continues, because reads must refuse every such record.
+async fn scrub(member: &LocalMember, interval: Duration, mut pause_factor: u32) -> Outcome {
     // Small records make up to five times as many steps as the size suggests. On a slow disk, the pauses then still
     // take only half of the interval.
     let steps = member.state().size_in_use / STEP_BYTES as u64 + 1;
@@ -178,7 +181,18 @@ async fn scrub(member: &LocalMember, interval: Duration, pause_factor: u32) -> O
         };
         match verdict {
             Verdict::Outvoted => return Outcome::Outvoted(damage("the majority")),
-            Verdict::Disputed | Verdict::Contested => return Outcome::Disputed(damage("another member")),
+            Verdict::Disputed | Verdict::Contested if result.hash.is_ok() || result.next.is_none() => {
+                return Outcome::Disputed(damage("another member"));
+            }
+            _ if matches!(outcome, Outcome::Disputed(_)) => {}
+            Verdict::Disputed | Verdict::Contested => {
+                let damage = damage("another member");
+                if member.scrub.damage.load().is_none() {
+                    pause_factor = URGENT_PAUSE_FACTOR;
+                }
+                record_damage(member, &damage);
+                outcome = Outcome::Disputed(damage);
+            }
             // The other parts can be compared only while they do not change.
             Verdict::Unconfirmed if matches!(step, Step::Records { .. }) => outcome = Outcome::Unconfirmed,
             Verdict::Unconfirmed | Verdict::Confirmed => {}
@@ -291,7 +305,7 @@ fn record_damage(member: &LocalMember, damage: &str) {
         tracing::error!(
             damage,
             advice = "start all members; if none stops, compare their values and replace the damaged ones; \
-                      restore a backup if there is no healthy member",
+                      if there is no healthy member, run `provision recover` or restore a backup",
             "the scrub found damage; this member keeps running"
         );
     }

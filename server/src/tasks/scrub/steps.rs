@@ -5,6 +5,7 @@ use mvcc::{Revision, View};
 use state_machine::Auth;
 use storage::without_advice;
 
+use crate::telemetry::damaged_records::log_damaged_records;
 use crate::threads::views::AppliedState;
 
 /// The size of a step of records: a few milliseconds of work.
@@ -66,6 +67,16 @@ impl Step {
                 } else {
                     Step::Auth
                 };
+
+                let checksums = view.verify_checksums(first..=step.last)?;
+                log_damaged_records(&checksums);
+                if let Some(damage) = checksums.problem() {
+                    return Ok(StepResult {
+                        part: newest_records(view),
+                        hash: Err(damage),
+                        next: Some(next),
+                    });
+                }
                 return Ok(StepResult {
                     part: DataPart::Records {
                         first: first.0,

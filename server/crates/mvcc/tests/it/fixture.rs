@@ -83,6 +83,26 @@ impl Fixture {
         self.crash()
     }
 
+    /// Commits, changes the file behind the store's back, and restarts.
+    pub(crate) fn edit(mut self, changes: storage::Batch) -> Fixture {
+        self.commit();
+        self.file.commit(changes).unwrap();
+        self.crash()
+    }
+
+    pub(crate) fn edit_while_open(&mut self, changes: storage::Batch) {
+        let committed = self.file.commit(changes).unwrap();
+        self.store.file_rewritten(committed).unwrap();
+    }
+
+    /// The content of a bucket, which need not exist.
+    pub(crate) fn pairs_of(&self, name: &str) -> Vec<(Bytes, Bytes)> {
+        let bucket = self.file.committed().bucket(name).unwrap();
+        let pairs = bucket.iter().flat_map(|bucket| bucket.range(b"").unwrap());
+        let copy = |(key, value): (Bytes, Bytes)| (key.to_vec().into(), value.to_vec().into());
+        pairs.map(|pair| copy(pair.unwrap())).collect()
+    }
+
     pub(crate) fn put(&mut self, key: &str, value: &str) -> Revision {
         let mut change = self.store.write_txn();
         change.put(key.as_bytes(), value.as_bytes(), None);

@@ -1,5 +1,6 @@
 //! Tests of the crate's public interface, with the real storage engine.
 
+mod checksums;
 mod compaction;
 mod fixture;
 mod hash;

@@ -208,6 +208,7 @@ fn check_query(view: &View, model: &Model, query: &RangeQuery) {
 fn check_view(view: &View, model: &Model) {
     assert_eq!(view.revision().0, model.revision());
     assert_eq!(view.compact_revision().map(|revision| revision.0), model.compacted);
+    assert_eq!(view.verify_all_checksums().unwrap().problem(), None);
     let oldest = model.compacted.unwrap_or(0).max(1);
     for at in oldest..=model.revision() {
         let query = query_at(KeyRange::All, at);

@@ -24,12 +24,13 @@ impl Entry {
     }
 }
 
-/// The content of all buckets.
+/// The content of all buckets but that of the checksums, whose chunks end where the member has restarted.
 pub(crate) type Content = BTreeMap<Bytes, Vec<(Bytes, Bytes)>>;
 
 pub(crate) fn content(committed: &Committed) -> Content {
     check(committed).expect("a valid file");
-    let names = committed.bucket_names().expect("readable");
+    let mut names = committed.bucket_names().expect("readable");
+    names.retain(|name| name != mvcc::CHECKSUM_BUCKET);
     let pairs = |name: &Bytes| {
         let name = std::str::from_utf8(name).expect("text");
         let bucket = committed.bucket(name).expect("readable").expect("exists");
