@@ -1,4 +1,4 @@
-//! Compares a new backup with the other members. Its own hashes cannot show that its source was damaged.
+//! Compares a new backup with the other members. Its checksums do not cover all damage of its source.
 
 use majority::{Verdict, Vote};
 
@@ -113,7 +113,7 @@ pub(crate) fn create_confirmed(
             damage: &conditions.damage,
         };
         let result = create(source, options, Reference::Votes(&comparison));
-        if !is_unanimous || matches!(result, Err(BackupError::SuspectSource { .. })) {
+        if !is_unanimous || shows_damage(&result) {
             // The damaged member then stops. Members that run etcd have no scrub.
             for client in witnesses.iter_mut().map(|it| &mut it.client).chain([&mut *source]) {
                 let _ = client.start_scrub();
@@ -124,10 +124,24 @@ pub(crate) fn create_confirmed(
         }
     }
     if !conditions.damage.is_empty() {
-        Err(suspect(&conditions.damage))
-    } else if others().next().is_none() {
-        create(source, options, Reference::NotNeeded)
-    } else {
-        create(source, options, Reference::Unavailable)
+        return Err(suspect(&conditions.damage));
     }
+
+    let reference = match others().next() {
+        None => Reference::NotNeeded,
+        Some(_) => Reference::Unavailable,
+    };
+    let result = create(source, options, reference);
+    if shows_damage(&result) {
+        // The member then stops serving the damaged records. If the request fails, its daily scrub finds them.
+        let _ = source.start_scrub();
+    }
+    result
+}
+
+fn shows_damage(result: &Result<CreatedBackup, BackupError>) -> bool {
+    matches!(
+        result,
+        Err(BackupError::SuspectSource { .. } | BackupError::InvalidSnapshot(_))
+    )
 }

@@ -165,6 +165,13 @@ impl<'a> LocalMember<'a> {
         MemberClient::status_at(&MemberAddress::local(self.spec)).ok()
     }
 
+    /// Whether the server says that its scrub has found damage.
+    pub(crate) fn reports_damage(&self) -> bool {
+        let client = MemberClient::connect(&MemberAddress::local(self.spec));
+        let conditions = client.and_then(|mut client| client.conditions());
+        conditions.is_ok_and(|conditions| !conditions.damage.is_empty())
+    }
+
     /// A description of the member's status, if it responds and has a leader.
     pub(crate) fn describe_if_has_leader(&self) -> Option<String> {
         let status = self.status()?;

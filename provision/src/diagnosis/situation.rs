@@ -85,6 +85,13 @@ impl Member {
         self.condition == Condition::Serving
     }
 
+    /// What the scrub has found, if the member runs and is the only voter of its cluster.
+    pub(crate) fn damage_of_only_voter(&self) -> Option<&str> {
+        let observation = self.observation.as_ref()?;
+        let damage = observation.response()?.conditions.damage.as_deref()?;
+        (observation.voters == [self.name.as_str()]).then_some(damage)
+    }
+
     /// Whether the member may serve or have data, although nobody can see it. A host that ssh does not reach is not
     /// lost while its member responds to the others.
     pub(crate) fn is_hidden(&self) -> bool {

@@ -87,6 +87,8 @@ pub(crate) struct ExportSummary {
     pub(crate) committed_revision: u64,
     pub(crate) is_voter: bool,
     pub(crate) other_voters: Vec<String>,
+    /// The records that differ from their checksums.
+    pub(crate) damage: Option<String>,
 }
 
 /// The inputs for a new data directory.

@@ -139,6 +139,16 @@ pub(super) fn forget_discarded_hosts(situation: &mut Situation, request: &Reques
     }
 }
 
+/// The only voter keeps serving with damaged data, because no other member could. A recovery repairs it as if it had
+/// stopped.
+pub(super) fn mark_damaged_single_member(situation: &mut Situation) {
+    for member in &mut situation.members {
+        if let Some(damage) = member.damage_of_only_voter() {
+            member.condition = Condition::Damaged(damage.to_owned());
+        }
+    }
+}
+
 /// # Errors
 /// When the cluster may be serving, although that cannot be seen.
 pub(super) fn required_reading(situation: &Situation, goal: Goal) -> Result<Reading, CommandError> {

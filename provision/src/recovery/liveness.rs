@@ -100,7 +100,9 @@ impl Liveness {
 
         // 1. The peer ports. The plan stops the members of the observed hosts.
         let host = &decision.newest.host;
-        let serving = situation.observed().filter(|(member, _)| member.is_serving());
+        let serving = situation
+            .observed()
+            .filter(|(member, _)| member.is_serving() || member.damage_of_only_voter().is_some());
         let stopping: Vec<String> = serving.map(|(member, _)| member.name.clone()).collect();
         let mut signs = BTreeMap::new();
         for Contact { name, response } in target.probe_members(host, &stopping)? {

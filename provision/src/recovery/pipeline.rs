@@ -182,6 +182,9 @@ pub(super) fn look(target: &mut dyn Target, request: &Request, output: &Output) 
 fn observe(target: &mut dyn Target, request: &Request) -> Result<(Situation, Reading), CommandError> {
     let mut situation = target.observe()?;
     decision::forget_discarded_hosts(&mut situation, request);
+    if request.goal == Goal::Recover {
+        decision::mark_damaged_single_member(&mut situation);
+    }
     let reading = decision::required_reading(&situation, request.goal)?;
     Ok((situation, reading))
 }

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
-use holdfast_tests::damage::{Bit, flip};
+use holdfast_tests::damage::flip_without_checksums;
 use holdfast_tests::pki;
 use holdfast_tests::tools::holdfast;
 use nix::sys::signal::Signal;
@@ -205,7 +205,7 @@ fn backup_needs_the_hash_of_a_majority() {
     members[0].put("limit", "replicas=1000");
     members[0].compact();
     members[0].stop(Signal::SIGTERM);
-    flip(&members[0].data.join("member/snap/db"), "replicas=1000", Bit::InText);
+    flip_without_checksums(&members[0].data.join("member/snap/db"), "replicas=1000");
     members[0].restart();
     members[0].wait_until_ready();
     let host = Host::for_member(&members[0], "");
@@ -237,7 +237,7 @@ fn member_with_disputed_data_is_not_saved_when_it_is_alone() {
     members[0].compact();
     members[2].stop(Signal::SIGTERM);
     members[0].stop(Signal::SIGTERM);
-    flip(&members[0].data.join("member/snap/db"), "replicas=1000", Bit::InText);
+    flip_without_checksums(&members[0].data.join("member/snap/db"), "replicas=1000");
     members[0].restart();
     members[0].wait_for_log("the scrub found damage");
     members[1].stop(Signal::SIGKILL);
@@ -256,7 +256,7 @@ fn snapshot_that_a_restore_would_reject_is_no_backup() {
     member.put("girst-key", "");
     member.stop(Signal::SIGTERM);
     // One key now has two first versions.
-    flip(&member.data.join("member/snap/db"), "girst-key", Bit::InText);
+    flip_without_checksums(&member.data.join("member/snap/db"), "girst-key");
     member.restart();
     member.wait_until_ready();
     let host = Host::for_member(&member, "");

@@ -1,6 +1,7 @@
 //! Backups, restore drills and restores, with the real `provision`, real members and real object stores.
 
 mod archive;
+mod changed_values;
 mod clones;
 mod clouds;
 mod cluster_status;

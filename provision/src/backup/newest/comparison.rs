@@ -6,7 +6,7 @@ use provision_base::text::align_columns;
 use serde_json::json;
 
 use super::source::{began_after, is_lack_of_space, is_same_log, writes};
-use super::{Ancestor, Source, SourceKind, Survey, Unread, UnreadKind};
+use super::{Ancestor, Extent, Source, SourceKind, Survey, Unread, UnreadKind};
 use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, Hint, rerun, shell_command};
 use crate::config::StoragePrefix;
@@ -146,10 +146,12 @@ impl Comparison {
     }
 
     /// What continuing with `chosen` loses from sources that cannot be read now. Damaged and silent members are left out,
-    /// because the question of every recovery names them.
+    /// because the question of every recovery names them. The exception is a damaged member whose later writes can
+    /// still be read.
     pub(crate) fn unread_losses(&self, chosen: &Source) -> Vec<Loss> {
         let loss = |(host, unread): (&str, &Unread)| {
             let target = match unread.kind {
+                UnreadKind::DamagedMember if matches!(unread.extent, Extent::Revision(..)) => host,
                 UnreadKind::DamagedMember | UnreadKind::LostMember => return None,
                 UnreadKind::Member => host,
                 UnreadKind::Stored => "backups",

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::search::{self, ARCHIVE, FailedPart, ReadError, SourceReader};
 use super::source::{began_after, is_same_log};
-use super::{Extent, Position, SelectedSnapshot, Source, SourceKind, Survey, Unread, UnreadKind, terms};
+use super::{Extent, Position, Reading, SelectedSnapshot, Source, SourceKind, Survey, Unread, UnreadKind, terms};
 use crate::backup::archive::{DownloadError, Segment};
 use crate::backup::catalog::{self, Incarnation, RestorePlan};
 use crate::backup::local_member::LocalMember;
@@ -60,12 +60,16 @@ impl<'a> HostReader<'a> {
     }
 
     /// Adds the member `name` to `survey`, if this host has its data.
-    pub(crate) fn add_member(&mut self, name: &str, survey: &mut Survey) {
+    pub(crate) fn add_member(&mut self, name: &str, reading: Reading, survey: &mut Survey) {
         survey.terms = terms::read(self.member.data_dir());
 
-        // The files of a serving member change all the time, and it reports its position itself.
+        // The files of a serving member change all the time, and it reports its position itself. Only its files
+        // show whether damaged data can be repaired.
         let status = self.member.status();
-        if let Some(status) = status.as_ref().filter(|status| status.leader_id.is_some()) {
+        if let Some(status) = &status
+            && status.leader_id.is_some()
+            && !(reading == Reading::Everything && self.member.reports_damage())
+        {
             let position = Position::committed(0, status.applied_index, status.revision.cast_unsigned());
             return survey.sources.push(Source {
                 size: Some(status.size.bytes()),
@@ -87,6 +91,10 @@ impl<'a> HostReader<'a> {
             }
         }
         match exported {
+            Ok((source, ExportSummary { damage: Some(why), .. })) => survey.unread.push(Unread {
+                extent: Extent::Revision(source.origin, source.position.revision),
+                ..Unread::member(UnreadKind::DamagedMember, why)
+            }),
             Ok((source, summary)) => {
                 survey.sources.push(source);
                 survey.voters = summary.other_voters;
@@ -121,6 +129,7 @@ impl<'a> HostReader<'a> {
 
         let attempt = ScratchDir::create(self.attempt_dir(), ByteSize::from_bytes(0));
         match attempt.and_then(|attempt| self.export(&attempt, ExportWith::NoLog(None))) {
+            Ok((_, summary)) if summary.damage.is_some() => {}
             Ok((source, summary)) => {
                 survey.sources.push(source);
                 survey.voters = summary.other_voters;
@@ -284,7 +293,8 @@ impl<'a> HostReader<'a> {
         // If the log is damaged too, or does not reach back to the backup, the member is still listed as unread.
         let snapshot = self.scratch.path().join(NEWEST);
         let attempt = ScratchDir::create(self.attempt_dir(), ByteSize::from_bytes(0));
-        if let Ok((source, _)) = attempt.and_then(|attempt| self.export(&attempt, ExportWith::Database(&snapshot))) {
+        let exported = attempt.and_then(|attempt| self.export(&attempt, ExportWith::Database(&snapshot)));
+        if let Ok((source, ExportSummary { damage: None, .. })) = exported {
             for unread in survey
                 .unread
                 .iter_mut()
@@ -341,7 +351,7 @@ impl<'a> HostReader<'a> {
                 );
             }
         }
-        if self.is_wanted(&source) {
+        if self.is_wanted(&source) && summary.damage.is_none() {
             self.keep_if_newest(&snapshot, &source, None)?;
         }
         Ok((source, summary))

@@ -5,7 +5,7 @@ use provision_base::text::list_words;
 use super::server_log;
 use crate::backup::catalog::CloneSign;
 use crate::client::{Alarm, MemberStatus, WriteRefusal};
-use crate::command::shell_command;
+use crate::command::{ShellCommand, shell_command};
 use crate::config::{ByteSize, MemberId, TimeSpan};
 use crate::diagnosis::observation::{Budget, FillingPrefix, Response};
 use crate::diagnosis::{Finding, Member, Observation, Remedy, Situation, State};
@@ -139,7 +139,7 @@ impl Situation {
                     .filter(|(_, alarm)| *alarm == Alarm::Corrupt)
                     .map(|(id, _)| self.corrupt(id)),
             );
-            findings.extend(member_conditions(member, response));
+            findings.extend(member_conditions(member, response, self.recover()));
             if response.conditions.refusals.is_empty() {
                 findings
                     .extend(reserve_in_use(member, response).or_else(|| self.large_database(member, &response.status)));
@@ -308,14 +308,18 @@ fn reserve_in_use(member: &Member, response: &Response) -> Option<Finding> {
     Some(finding.detail(format!("{} of {}", in_use.rounded(), quota.rounded())))
 }
 
-fn member_conditions(member: &Member, response: &Response) -> Vec<Finding> {
+fn member_conditions(member: &Member, response: &Response, recover: ShellCommand) -> Vec<Finding> {
     let Response { status, conditions, .. } = response;
     let finding = |state, cause: &str, effect: &str, remedy: Remedy| {
         Finding::on(&member.name, state, cause, effect, remedy.on(&[member]))
     };
     let mut findings = Vec::new();
 
-    if let Some(damage) = &conditions.damage {
+    if let Some(damage) = member.damage_of_only_voter() {
+        let (cause, effect) = ("the disk has changed data", "reads of that data and backups fail");
+        let remedy = Remedy::run(recover).note("to repair it from a backup");
+        findings.push(Finding::on(&member.name, State::Corrupt, cause, effect, remedy).detail(damage));
+    } else if let Some(damage) = &conditions.damage {
         let remedy = server_log().note("to see the damage before you replace a member");
         findings.push(
             finding(

@@ -60,7 +60,7 @@ impl Rebuild<'_> {
             }
             Err(error) => return Err(error.into()),
         };
-        reader.add_member(&self.own.name, &mut survey);
+        reader.add_member(&self.own.name, reading, &mut survey);
         if reading == Reading::Everything {
             reader.add_database_without_log(&mut survey);
             if let Err(error) = reader.add_stored(&mut survey) {
