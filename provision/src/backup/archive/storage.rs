@@ -125,11 +125,12 @@ impl ArchiveStore<'_> {
         match &self.location {
             ArchiveLocation::Directory(path) => {
                 if !path.exists() {
-                    fs::create_dir_all(path).map_err(file_error("create", path.display()))?;
                     // If root runs the archiver by hand, the service's user must still be able to write here
-                    // afterwards.
+                    // afterwards. An existing directory may have the files of another program.
                     let logs = parent_dir(path);
-                    chown_like(logs, parent_dir(logs))?;
+                    let created = if logs.exists() { path.as_path() } else { logs };
+                    fs::create_dir_all(path).map_err(file_error("create", path.display()))?;
+                    chown_like(created, parent_dir(logs))?;
                     sync_parent(path)?;
                     sync_parent(logs)?;
                 }
