@@ -66,7 +66,7 @@ fn lose_record(member: Fixture, revision: i64) -> Fixture {
     member.edit(batch)
 }
 
-fn is_quarantined<T>(result: Result<T, ReadError>) -> bool {
+fn is_quarantined<T>(result: &Result<T, ReadError>) -> bool {
     matches!(result, Err(ReadError::Fatal(MvccError::Quarantined { .. })))
 }
 
@@ -103,9 +103,9 @@ fn changed_value_fails_every_read_of_it_and_no_other() {
 
     let first = ChangePosition::first(Revision(0));
     for view in [earlier_view, member.store.view()] {
-        assert!(is_quarantined(view.get(b"k1", None)));
-        assert!(is_quarantined(view.range(&RangeQuery::new(KeyRange::All))));
-        assert!(is_quarantined(view.records(&RangeQuery::new(KeyRange::All))));
+        assert!(is_quarantined(&view.get(b"k1", None)));
+        assert!(is_quarantined(&view.range(&RangeQuery::new(KeyRange::All))));
+        assert!(is_quarantined(&view.records(&RangeQuery::new(KeyRange::All))));
         assert!(view.history(Revision(2)).unwrap().any(|event| event.is_err()));
         for keys in [single("k1"), KeyRange::All] {
             assert!(view.versions(&keys, first).unwrap().any(|event| event.is_err()));
