@@ -105,6 +105,7 @@ replace_backup_disk() {
 }
 
 replace_host() {
+    # shellcheck disable=SC2153 # the script sets KIND
     if [ "$KIND" = cluster ]; then
         lose "$1"
         return
@@ -116,6 +117,7 @@ replace_host() {
         install_single_host
     fi
     # The CA is gone too, so the application gets new files.
+    # shellcheck disable=SC2034 # the writer of the script reads it
     CLIENT_PKI=$WORK/$1/etc/holdfast/clients/web
 }
 
