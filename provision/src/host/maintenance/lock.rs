@@ -14,6 +14,8 @@ use crate::{clock, paths};
 /// The reason for deferring a command that no unit has started.
 pub(crate) const MAINTENANCE_BUSY: &str = "another maintenance command is running on this host; try again later";
 
+const MARKER_WAIT: Duration = Duration::from_secs(1);
+
 /// The result of an attempt to take the maintenance lock.
 pub(crate) enum LockAttempt {
     Acquired(lock::FileLock),
@@ -45,10 +47,38 @@ pub(crate) fn try_lock_maintenance(dir: &Path, needed: bool) -> Result<LockAttem
         let timed_out = || file_error("lock", lock_file(dir).display())(std::io::Error::other(MAINTENANCE_BUSY));
         return Ok(LockAttempt::Acquired(held.ok_or_else(timed_out)??));
     }
-    Ok(match lock::try_lock(&lock_file(dir))? {
+
+    // Nobody has asked for the archiver's backups, so they must not make a command fail, as just after a bootstrap.
+    let is_archiver_working = || lock::try_lock_dir(dir).is_ok_and(|marker| marker.is_none());
+    let attempt = clock::wait_for(SCHEDULED_LOCK_WAIT.as_duration(), || {
+        let was_working = is_archiver_working();
+        match lock::try_lock(&lock_file(dir)) {
+            Ok(None) if was_working || is_archiver_working() => None,
+            held => Some(held),
+        }
+    });
+    Ok(match attempt.transpose()?.flatten() {
         Some(lock) => LockAttempt::Acquired(lock),
         None => LockAttempt::Busy,
     })
+}
+
+/// The maintenance lock in the hands of the archiver. Other commands wait for it, instead of being deferred.
+pub(crate) struct ArchiverLock {
+    _maintenance: lock::FileLock,
+    /// A lock on the directory, which tells them so. It is released last.
+    _marker: Option<lock::FileLock>,
+}
+
+impl ArchiverLock {
+    pub(crate) fn new(dir: &Path, maintenance: lock::FileLock) -> ArchiverLock {
+        // A command that looks for the marker holds it for a moment. Without the marker, commands are only deferred.
+        let marker = clock::wait_for(MARKER_WAIT, || lock::try_lock_dir(dir).ok().flatten());
+        ArchiverLock {
+            _maintenance: maintenance,
+            _marker: marker,
+        }
+    }
 }
 
 fn lock_file(dir: &Path) -> PathBuf {
@@ -97,6 +127,21 @@ pub(crate) fn lock_maintenance_or_fail(dir: &Path) -> Result<lock::FileLock, Com
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn command_waits_for_the_archiver() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let held = lock_maintenance_or_fail(dir.path()).expect("nobody else runs");
+        let archiver = ArchiverLock::new(dir.path(), held);
+        std::thread::scope(|threads| {
+            let command = threads.spawn(|| lock_maintenance_or_fail(dir.path()).is_ok());
+
+            // A command that does not wait has failed by then.
+            std::thread::sleep(Duration::from_millis(200));
+            drop(archiver);
+            assert!(command.join().expect("no panic"));
+        });
+    }
 
     #[test]
     fn contention_error_names_the_lock_file() {

@@ -6,8 +6,7 @@ use crate::backup::commands::create::base_for_archive;
 use crate::backup::{BackupError, LocalBackups};
 use crate::client::MemberClient;
 use crate::command::CommandError;
-use crate::host::lock::FileLock;
-use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance, wait_for_maintenance_lock};
+use crate::host::maintenance::lock::{ArchiverLock, LockAttempt, try_lock_maintenance, wait_for_maintenance_lock};
 
 /// The least room that is worth a check of the disk.
 pub(super) const ROOM_MIN: u64 = 1 << 20;
@@ -20,7 +19,7 @@ pub(super) fn no_room(local: LocalBackups<'_>) -> BackupError {
 pub(super) struct Maintenance<'a, 'c> {
     archiver: &'a mut Archiver<'c>,
     member: &'a mut MemberClient,
-    lock: Option<FileLock>,
+    lock: Option<ArchiverLock>,
 }
 
 impl<'a, 'c> Maintenance<'a, 'c> {
@@ -40,9 +39,10 @@ impl<'a, 'c> Maintenance<'a, 'c> {
         }
         if !self.archiver.may_pause() {
             let timeout = self.archiver.configuration.spec.backup.timeout.as_duration();
-            self.lock = Some(wait_for_maintenance_lock(state, timeout, self.archiver.output)?);
+            let lock = wait_for_maintenance_lock(state, timeout, self.archiver.output)?;
+            self.lock = Some(ArchiverLock::new(state, lock));
         } else if let LockAttempt::Acquired(lock) = try_lock_maintenance(state, true)? {
-            self.lock = Some(lock);
+            self.lock = Some(ArchiverLock::new(state, lock));
         }
         Ok(self.lock.is_some())
     }
