@@ -233,6 +233,11 @@ impl CertDir {
         self.authority_path("ca.key").exists()
     }
 
+    /// Whether this host has the CA, and can sign with it. A member replaces a damaged key with that of another.
+    pub(crate) fn has_usable_authority(&self) -> bool {
+        self.authority().is_ok()
+    }
+
     /// The CA that issues certificates now.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ use super::{
     Applications, CaStage, CertDir, CertificateAuthority, PkiError, RecordedCa, Rotation, cert_dir,
     missing_certificates, names,
 };
-use crate::config::{LeafRole, Spec, TlsMode};
+use crate::config::{Cluster, LeafRole, Spec, TlsMode};
 
 /// Certificates are identified by their SHA-256.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -87,7 +87,12 @@ impl PkiInventory {
             return Ok(PkiInventory::default());
         }
         let dir = CertDir::for_host(&spec.tls);
-        let authority = dir.has_authority().then(|| dir.authority()).transpose()?;
+        let authority = if spec.cluster == Cluster::Single {
+            dir.has_authority().then(|| dir.authority()).transpose()?
+        } else {
+            // A deployment replaces a damaged key with that of another member, and refuses if none has one.
+            dir.authority().ok()
+        };
         let joined = JoinedHosts::read(&dir)?.hosts.into_iter();
         let mut names: Vec<String> = LeafRole::ALL
             .into_iter()

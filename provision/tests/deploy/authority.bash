@@ -47,6 +47,17 @@ first_host_is_lost_and_the_operator_has_kept_nothing() {
     operate 0 "In sync" "provision deploy cluster.toml --plan"
 }
 
+damaged_keys_count_as_missing_and_are_replaced() {
+    local node
+    for node in db-3 db-4; do
+        on "$node" systemctl stop holdfast-cert-renew.timer
+        on "$node" truncate --size=100 "$AUTHORITY/ca.key"
+    done
+    operate 6 "a member lacks the CA's key" "provision status --cluster cluster.toml"
+    operate 0 "" "provision deploy cluster.toml"
+    expect_only_key "$WORK/first.key" "${NODES[@]}"
+}
+
 rotation_survives_the_host_that_began_it() {
     operate 7 Paused "$ROTATE"
     said "db-2: created a new CA"

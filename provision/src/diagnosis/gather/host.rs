@@ -12,7 +12,7 @@ use super::{Observer, ReadErrors, file_access};
 use crate::backup::{BackupError, LastDrill, LocalBackups, MemberDirs};
 use crate::client::contact::own_peer;
 use crate::command::Failure;
-use crate::config::{AbsolutePath, ByteSize, ClientEntry, Spec, TlsMode, shared_ca_risk};
+use crate::config::{AbsolutePath, ByteSize, ClientEntry, Cluster, Spec, TlsMode, shared_ca_risk};
 use crate::diagnosis::observation::{
     Backup, Backups, Certificate, Disk, FirstBoot, Local, MonitoredFile, Observed, Obstacles, Renewal, Settings, Unit,
     Validity,
@@ -381,6 +381,7 @@ fn own_certificate(spec: &Spec, dir: &CertDir, status: &CertificateStatus) -> Ce
     let renewal = match (spec.tls.mode, status.role) {
         (TlsMode::ClusterCa, "ca") if validity.is_ok() => Renewal::Rotation,
         (TlsMode::ClusterCa, _) if !dir.has_authority() => Renewal::Signer,
+        (TlsMode::ClusterCa, _) if spec.cluster != Cluster::Single && !dir.has_usable_authority() => Renewal::Signer,
         (TlsMode::ClusterCa, "ca") if !status.path.exists() => Renewal::ThisHost,
         (_, role) if role != "ca" && spec.tls.is_renewed() => Renewal::ThisHost,
         _ => Renewal::Operator,

@@ -30,7 +30,7 @@ pub(super) fn fetch(dir: &CertDir, spec: &Spec) -> Result<Shares, PkiError> {
 
 /// The caller holds the host's lock.
 pub(super) fn adopt(dir: &CertDir, spec: &Spec, shares: &Shares, output: &Output) -> Result<(), PkiError> {
-    let had_key = dir.has_authority();
+    let had_key = dir.has_usable_authority();
     let (status, text) = match shares.adopt(dir)? {
         Some(CopyChange::Received) if had_key => (StepStatus::Changed, "followed the replacement of the CA".to_owned()),
         Some(CopyChange::Received) => {
