@@ -40,8 +40,23 @@ impl DiskLoss {
         if observation.peers.iter().any(has_copy) {
             return DiskLoss::Nothing;
         }
+
+        // The rest comes from a listing, which shows no damage inside a backup or a segment.
+        let has_failed_drill = observation.backups.as_ref().is_some_and(|backups| {
+            let newest = backups.newest.iter().flatten().next().map(|newest| newest.unix_seconds);
+            backups
+                .failed_drill
+                .as_ref()
+                .is_some_and(|(time, _)| newest <= Some(*time))
+        });
         let without_members = observation.extended.loss_without_members.clone();
-        without_members.unwrap_or_else(|| DiskLoss::unknown("the host does not report its backups"))
+        match without_members {
+            Some(loss) if loss.has_copy() && has_failed_drill => {
+                DiskLoss::unknown("a restore drill has failed since the newest backup")
+            }
+            Some(loss) => loss,
+            None => DiskLoss::unknown("the host does not report its backups"),
+        }
     }
 
     /// For the disk of any one of the members that have data.
