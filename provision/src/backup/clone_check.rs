@@ -145,6 +145,7 @@ fn current_record(
             catalog::forget_incarnations(state)?;
             Author::replace_id(state)?;
             record = MachineRecord::new(&author.name);
+            record.machine.was_clone = true;
         }
         record.incarnation = incarnation;
         record.machine.archives_from = None;

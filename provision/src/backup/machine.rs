@@ -31,6 +31,9 @@ pub(crate) struct Machine {
     /// The incarnation that this machine has seen its original continue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) clone_of: Option<IncarnationId>,
+    /// Whether its store has begun with the data of such a clone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) was_clone: bool,
     /// The time from which on it has written the log archive, if another machine has written it before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) archives_from: Option<UnixTime>,

@@ -285,15 +285,9 @@ impl<'a> Recovery<'a> {
 
     /// The error for `stores` that have this cluster's name, but that this host takes only on request.
     fn of_other_hosts(&self, why: &str, stores: &[&Incarnation]) -> CommandError {
-        let take = |store: &&Incarnation| {
-            let author = store.newest_backup().and_then(|base| base.meta.host.as_ref());
-            let name = author.map_or("that host", |author| author.name.as_str());
-            let command = shell_command!["provision", "recover", "--from-cluster", store.id];
-            Hint::run(format!("if this host is to replace {name}, and take its data"), command)
-        };
         let stores_text = catalog::describe(stores.iter().copied());
         CommandError::refused(format!("{why}, so nothing was restored:{stores_text}"))
-            .with_hints(stores.iter().map(take))
+            .with_hints(catalog::replacement_hints(stores))
     }
 
     /// Refuses the data of another host, which may have the same names as this one, or be a clone of it.

@@ -154,6 +154,7 @@ fn clone_leaves_the_archive_to_its_original(name: &str) {
     assert!(clone.member.get("key-19").is_some() && clone.member.get("order").is_none());
     let own_store = clone.back_up();
     assert!(own_store.result()["backup"]["predecessors"].is_null(), "{own_store:#?}");
+    assert_eq!(own_store.result()["backup"]["host"]["machine"]["was_clone"], true);
     clone.host.backup("archive", &["--once"]).expect(0);
     clone.expect_no_finding();
     assert!(site.backups().is_superset(&before));

@@ -5,6 +5,7 @@
 use super::{Incarnation, Lineage};
 use crate::backup::revision::BUMP_MIN;
 use crate::backup::{BackupMeta, UnixTime};
+use crate::command::{Hint, shell_command};
 
 impl Incarnation {
     /// The cluster's name; backups from before release 0.1.0 have none.
@@ -40,6 +41,16 @@ impl Incarnation {
     /// Whether an operator has made this incarnation from earlier data. Only that raises the revision so far.
     fn is_restored(&self) -> bool {
         self.metas().all(|meta| meta.revision >= BUMP_MIN)
+    }
+
+    /// The host whose store this is, for an operator who must choose one. A clone has the name of its original.
+    pub(crate) fn owner(&self) -> Option<String> {
+        let author = self.newest_backup()?.meta.host.as_ref()?;
+        Some(if author.machine.as_ref().is_some_and(|machine| machine.was_clone) {
+            format!("a clone named {}", author.name)
+        } else {
+            author.name.clone()
+        })
     }
 
     pub(crate) fn follows(&self, earlier: &Incarnation) -> bool {
@@ -124,6 +135,19 @@ pub(crate) fn rivals<'a>(
     rivals
 }
 
+/// For each of `stores`, the command with which a replacement takes its data.
+pub(crate) fn replacement_hints(stores: &[&Incarnation]) -> Vec<Hint> {
+    let take = |store: &&Incarnation| {
+        let owner = store.owner().unwrap_or_else(|| "that host".to_owned());
+        let command = shell_command!["provision", "recover", "--from-cluster", store.id];
+        Hint::run(
+            format!("if this host is to replace {owner}, and take its data"),
+            command,
+        )
+    };
+    stores.iter().map(take).collect()
+}
+
 /// The incarnations in words, each on new lines.
 pub(crate) fn describe<'a>(incarnations: impl IntoIterator<Item = &'a Incarnation>) -> String {
     let mut text = String::new();
@@ -140,11 +164,11 @@ pub(crate) fn describe<'a>(incarnations: impl IntoIterator<Item = &'a Incarnatio
         let start = incarnation.start();
         text += &format!("\n  --from-cluster {}: {name}, {origin} at {start}", incarnation.id);
         text += &format!("\n      newest backup: {}", backup.meta.describe());
-        if let Some(host) = &backup.meta.host {
-            text += &format!(", made by {}", host.name);
+        if let Some(owner) = incarnation.owner() {
+            text += &format!(", made by {owner}");
         }
         if let Some(span) = incarnation.spans().last() {
-            text += &format!("\n      log archive up to {}", span.end());
+            text += &format!("\n      log archive, with any later keys, up to {}", span.end());
         }
     }
     text

@@ -19,7 +19,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-pub(crate) use choice::{candidates, describe, rivals, successor};
+pub(crate) use choice::{candidates, describe, replacement_hints, rivals, successor};
 pub(crate) use copies::CloneSign;
 pub(crate) use host::{HostIdentity, forget_incarnations, record_incarnation, recorded_incarnations};
 pub(crate) use incarnation::{BaseBackup, Incarnation, OVERLAP_MAX, UnusableBackup, start_of};

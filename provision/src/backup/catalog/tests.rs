@@ -58,6 +58,28 @@ fn incarnation(start: u64, bases: Vec<BaseBackup>, segments: &[Segment]) -> Inca
 }
 
 #[test]
+fn replacement_is_offered_each_store_and_a_former_clone_is_named() {
+    let store = |start, was_clone| {
+        let mut backup = base(start, start, &[]);
+        backup.meta.host = Some(crate::backup::Author {
+            name: "db-2".to_owned(),
+            id: start.to_string(),
+            machine: Some(crate::backup::machine::Machine {
+                was_clone,
+                ..Default::default()
+            }),
+        });
+        incarnation(start, vec![backup], &[])
+    };
+    let (original, clone) = (store(800, false), store(900, true));
+
+    let hints = Vec::from_iter(replacement_hints(&[&original, &clone]).iter().map(ToString::to_string));
+    assert!(hints[0].contains("replace db-2,") && hints[0].ends_with(&original.id.to_string()));
+    assert!(hints[1].contains("replace a clone named db-2,") && hints[1].ends_with(&clone.id.to_string()));
+    assert!(describe([&clone]).contains("made by a clone named db-2"));
+}
+
+#[test]
 fn restore_plan_exists_exactly_for_times_listed_as_restorable() {
     let mut log = segments(1010..=1200);
     log.retain(|segment| segment.last.0 != 1100);

@@ -2,10 +2,10 @@
 
 use super::search::{listed_source, unusable_backups};
 use super::{Extent, Survey};
-use crate::backup::catalog::{BackupRepository, HostIdentity, Incarnation, candidates};
+use crate::backup::catalog::{self, BackupRepository, HostIdentity, Incarnation, candidates};
 use crate::backup::{BackupError, clone_check};
-use crate::command::Failure;
-use crate::config::{Backup, Spec, StoragePrefix};
+use crate::command::{Failure, Hint};
+use crate::config::{Backup, Spec};
 use crate::output::Output;
 use crate::paths;
 
@@ -15,10 +15,10 @@ pub(crate) enum EarlierStore {
     None,
     /// The description of the newest data that a recovery on this host would find.
     Own(String),
-    /// The store of another host, which this one may be meant to replace.
-    OfOtherHost {
-        id: StoragePrefix,
-        host: String,
+    /// The stores of other hosts, one of which this host may be meant to replace.
+    OfOtherHosts {
+        description: String,
+        hints: Vec<Hint>,
     },
     Unknown {
         place: String,
@@ -66,11 +66,15 @@ impl EarlierStore {
         if let Some(description) = own_data(&host, &stores) {
             return EarlierStore::Own(description);
         }
-        let other = candidates(&stores, spec.token.as_str()).pop().and_then(|store| {
-            let (id, host) = (store.id, store.newest_backup()?.meta.host.as_ref()?.name.clone());
-            Some(EarlierStore::OfOtherHost { id, host })
-        });
-        other.unwrap_or(EarlierStore::None)
+        let mut others = candidates(&stores, spec.token.as_str());
+        others.retain(|store| store.owner().is_some());
+        if others.is_empty() {
+            return EarlierStore::None;
+        }
+        EarlierStore::OfOtherHosts {
+            hints: catalog::replacement_hints(&others),
+            description: catalog::describe(others),
+        }
     }
 
     /// Whether the listings have a store that may be this host's. It does not wait.

@@ -151,14 +151,11 @@ pub(crate) fn check_backups(prepared: &PreparedTarget, output: &Output) -> Resul
                 .hint(Hint::run("to bring that data back", shell_command!["provision", "recover"]))
                 .hint(own_token)
         }
-        EarlierStore::OfOtherHost { id, host } => CommandError::refused(format!(
-            "this host has no data, but {host} has made backups of a store that is also named {name}, and is not seen to run"
+        EarlierStore::OfOtherHosts { description, hints } => CommandError::refused(format!(
+            "this host has no data, but there are backups of {name} from another host that is not seen to run:{description}"
         ))
         .hint(own_token)
-        .hint(Hint::run(
-            format!("if this host is to replace {host}, and take its data"),
-            shell_command!["provision", "recover", "--from-cluster", id],
-        )),
+        .with_hints(hints),
         EarlierStore::Unknown { place, why } => {
             let name = name.to_owned();
             CommandError::new(ErrorKind::RefusedForSafety, BackupsUnlisted { name, place, why })
