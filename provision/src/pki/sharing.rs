@@ -4,7 +4,7 @@
 //! another host. The signer reads the members from a quorum, connects to the listed peer URL, and requires that the
 //! server there presents the same certificate.
 //!
-//! Whoever has the old CA's key could pass that test by intercepting the connection. So a rotation that answers a leak
+//! The holder of the old CA's key could pass that test by intercepting the connection. So a rotation that answers a leak
 //! is never shared here; `rotate-ca --cluster` takes it to the members over ssh.
 
 use serde::{Deserialize, Serialize};
