@@ -30,6 +30,7 @@ use crate::maintenance::hard_quota;
 use crate::maintenance::rolling::{self, GateStep, LiveCluster, LocalOperation, RollingError, find_blockers, turn};
 use crate::output::{Output, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
+use crate::pki::commands::token::start_signing;
 use crate::version;
 
 const PHASE: &str = "upgrade";
@@ -134,7 +135,7 @@ pub(crate) fn run(
         hard_quota::check_return_to(&format!("version {}", new.version), spec, output)?;
     }
 
-    let has_outdated_services = restart_outdated_services(arguments.plan, output)?;
+    let has_outdated_services = restart_outdated_services(spec, arguments.plan, output)?;
     let Some(old) = running else {
         return start_stopped_server(global, arguments, spec, new, output);
     };
@@ -266,11 +267,16 @@ fn show_way_forward(output: &Output) {
 
 /// Restarts the services that still run a replaced `provision`, and returns whether there are any. They serve no
 /// clients, so they need not wait for this host's turn.
-fn restart_outdated_services(is_plan: bool, output: &Output) -> Result<bool, HostError> {
+fn restart_outdated_services(spec: &Spec, is_plan: bool, output: &Output) -> Result<bool, HostError> {
     let mut host = RealHost::open(None)?;
     let mut has_outdated = false;
     for name in [ARCHIVE_UNIT, PKI_UNIT] {
         let unit = host.unit(name)?;
+
+        // The signer of release 0.5.0 has exited on a host that has got the CA's key just before its upgrade.
+        if name == PKI_UNIT && unit.enabled && !unit.active && !is_plan {
+            start_signing(spec, output);
+        }
         if !(unit.active && unit.is_outdated) {
             continue;
         }
