@@ -10,6 +10,7 @@ mod backup;
 mod checks;
 mod cli;
 mod client;
+mod cluster_file;
 mod command;
 mod config;
 mod deploy;
@@ -20,6 +21,7 @@ mod maintenance;
 mod membership;
 mod pki;
 mod recovery;
+mod remote;
 mod setup;
 mod status;
 

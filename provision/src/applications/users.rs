@@ -242,7 +242,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::deploy::ClusterFile;
+    use crate::cluster_file::ClusterFile;
 
     fn parse(clients: &str, more: &str) -> Result<ClusterFile, CommandError> {
         let text = format!("hosts = [{{ name = 'a', address = 'a.test' }}]\nclients = [{clients}]\n{more}");

@@ -28,7 +28,6 @@ use crate::appliance::first_boot;
 use crate::backup::commands as backup;
 use crate::checks::command as check;
 use crate::command::{CommandError, rerun};
-use crate::deploy::SHORT_LIMIT;
 use crate::deploy::commands::{
     all_hosts, create_backup, deploy, init_config, inspect, issue, rotate_ca, set_clients, starter, teardown,
     update_os as update_all_hosts,
@@ -41,6 +40,7 @@ use crate::output::{Output, print_clap_error};
 use crate::pki::commands as pki;
 use crate::pki::commands::token;
 use crate::recovery::commands::{recover, restore, step};
+use crate::remote::SHORT_LIMIT;
 use crate::setup::commands::{apply, bootstrap, plan, reload, render, retry_start};
 use crate::status::commands::{console, greet, members, metrics, report, status, status_unit};
 

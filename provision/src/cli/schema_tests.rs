@@ -41,7 +41,7 @@ fn generated_schemas_are_current() {
     let settings = settings_schema();
     let mut seed = schema::of_toml::<RawSettings>("seed");
     seed.as_object_mut().expect("an object").remove("$schema");
-    let cluster = crate::deploy::cluster_file_schema(&settings, &seed);
+    let cluster = crate::cluster_file::schema(&settings, &seed);
 
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../templates{}", schema::INSTALLED_DIR));
     let results = schema::of_results("The results of provision", &RESULT_TYPES);

@@ -4,8 +4,8 @@
 
 use crate::command::locks::Lock::{self, Cluster, Deploy, Host, Maintenance};
 use crate::deploy::commands::all_hosts::Scope;
-use crate::deploy::{LONG_LIMIT, SHORT_LIMIT};
 use crate::host::arguments::ConfigVersion::{self, Applied, Edited};
+use crate::remote::{LONG_LIMIT, SHORT_LIMIT};
 
 use Changes::{CallerFiles, Hosts, HostsAndCallerFiles, Nothing};
 use OnCluster::{Forward, Own};

@@ -7,18 +7,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::context::Context;
-use super::file::DERIVED_KEYS;
-use super::file::listeners::{self, ACCEPT_UNAUTHENTICATED, REQUIRE_USERS};
-use super::file::settings::{Key, Settings};
-use super::history::{self, History};
-use super::remote::{Remote, Script};
-use super::{ClusterFile, HostEntry};
+use crate::cluster_file::DERIVED_KEYS;
+use crate::cluster_file::history::{self, History};
+use crate::cluster_file::listeners::{self, ACCEPT_UNAUTHENTICATED, REQUIRE_USERS};
+use crate::cluster_file::settings::{Key, Settings};
+use crate::cluster_file::{ClusterFile, HostEntry};
 use crate::command::{CommandError, shell_command};
 use crate::config::{self, HttpUrl, Spec};
 use crate::deploy::earlier_releases;
 use crate::host::state::State;
 use crate::output::StepStatus;
 use crate::paths;
+use crate::remote::{Remote, Script};
 
 /// These tables describe a machine and not the cluster. An edit of them is probably meant for the new host.
 const MACHINE_TABLES: [&str; 4] = ["profile", "node", "preflight", "resources"];

@@ -7,11 +7,11 @@ use serde_json::json;
 
 use super::context::Context;
 use super::execute::describe;
-use super::history::{History, is_about};
 use super::observe::{Host, SettingChange};
 use super::plan::Plan;
 use super::plan::applications::PHASE as CLIENTS;
 use super::plan::securing::Round;
+use crate::cluster_file::history::{History, is_about};
 use crate::command::guard::{self, Consent, Loss};
 use crate::command::{CommandError, Hint};
 use crate::config::size_warning;

@@ -7,19 +7,20 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::remote::{
-    ControlDir, Format, HeldSession, LONG_LIMIT, Package, Presence, Progress, Remote, Script, Session,
-};
+use super::image_defaults;
 use super::secrets::SecretsDir;
-use super::{ClusterFile, HostEntry, image_defaults};
 use crate::client::parallel_map;
 use crate::clock;
+use crate::cluster_file::{ClusterFile, HostEntry};
 use crate::command::locks::Lock;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{TimeSpan, quorum};
 use crate::diagnosis::{Condition, Member, Observation};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepLine, StepStatus};
+use crate::remote::{
+    ControlDir, Format, HeldSession, LONG_LIMIT, Package, Presence, Progress, Remote, Script, Session,
+};
 
 pub(crate) const STAGING_DIR: &str = "/var/cache/holdfast-deploy";
 pub(crate) const DEFAULT_WAIT: TimeSpan = TimeSpan::from_secs(5 * 60);

@@ -2,17 +2,17 @@
 
 use super::context::Context;
 use super::earlier_releases::{self, Release};
-use super::history::History;
 use super::observe::{Host, RecoveryRecord, enter_round, find_backups, observe};
 use super::plan::applications::{self, AccessPlan, PHASE as CLIENTS};
 use super::plan::{self, Action, CaIdentity, Intent, Plan};
-use super::remote::{RecoveryStep, Request};
 use super::{confirm, execute, monitoring};
+use crate::cluster_file::history::History;
 use crate::command::guard::Consent;
 use crate::command::rerun::same_command;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
+use crate::remote::{RecoveryStep, Request};
 
 pub(crate) const RESTART_CLIENTS: &str = "The cluster continues at a new revision, so restart the clients that watch.";
 

@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use super::HostEntry;
 use super::context::Context;
-use super::file::settings::Settings;
-use super::remote::{Remote, Script};
+use crate::cluster_file::HostEntry;
+use crate::cluster_file::settings::Settings;
 use crate::command::CommandError;
 use crate::config::clients;
 use crate::paths::IMAGE_LAYERS;
+use crate::remote::{Remote, Script};
 
 /// Reads the defaults, and adds them to the entries of the file and of the connections.
 pub(super) fn apply(context: &mut Context<'_>) -> Result<(), CommandError> {

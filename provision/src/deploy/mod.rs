@@ -5,7 +5,7 @@
 //! 1. [`observe`] asks each host for its state, and returns one record for each.
 //! 2. [`plan`] derives the steps from these records, without I/O.
 //! 3. [`confirm`] shows the plan, and requires consent for each step that takes something away.
-//! 4. [`execute`] sends the steps to the hosts, as requests to their own `provision` ([`remote`]).
+//! 4. [`execute`] sends the steps to the hosts, as requests to their own `provision` ([`crate::remote`]).
 //!
 //! A host may run another release than this machine. [`earlier_releases`] has what differs then.
 
@@ -16,24 +16,15 @@ pub(crate) mod context;
 pub(crate) mod converge;
 pub(crate) mod earlier_releases;
 pub(crate) mod execute;
-mod file;
-pub(crate) mod history;
 mod image_defaults;
 mod kubernetes_size;
 mod monitoring;
 pub(crate) mod observe;
 pub(crate) mod plan;
-pub(crate) mod remote;
 pub(crate) mod results;
 mod secrets;
 pub(crate) mod situation;
 mod starter;
-
-pub(crate) use file::listeners::{KEYS_OF_CLUSTER_FILE, is_default_of_cluster_file};
-#[cfg(test)]
-pub(crate) use file::schema as cluster_file_schema;
-pub(crate) use file::{ClusterFile, HostEntry};
-pub(crate) use remote::{LONG_LIMIT, SHORT_LIMIT};
 
 provision_base::command_results! {
     observe::HostState => ["inspect"],

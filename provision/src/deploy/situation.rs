@@ -1,8 +1,8 @@
 //! The input of the diagnosis for all hosts of a cluster's file.
 
 use super::context::Context;
-use super::history::History;
 use super::observe::Host;
+use crate::cluster_file::history::History;
 use crate::config::ClientEntry;
 use crate::diagnosis::{Deployed, Member, Situation};
 

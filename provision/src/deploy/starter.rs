@@ -7,11 +7,11 @@ use std::str::FromStr;
 
 use toml::{Table, Value};
 
-use super::file::settings::{Key, Settings};
-use super::file::{DERIVED_KEYS, listeners};
-use super::history::Deployment;
 use super::kubernetes_size::KubernetesSize;
 use super::observe::PresentConfig;
+use crate::cluster_file::history::Deployment;
+use crate::cluster_file::settings::{Key, Settings};
+use crate::cluster_file::{DERIVED_KEYS, listeners};
 use crate::config::{ClientEntry, FAST_ELECTION, FAST_HEARTBEAT, Host, HttpUrl, Profile, Spec};
 
 /// `[NAME=][USER@]ADDRESS[:SSH_PORT]` on the command line.
@@ -267,10 +267,10 @@ fn quote_key(part: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster_file::ClusterFile;
+    use crate::cluster_file::history::History;
     use crate::config::LoadClass;
-    use crate::deploy::ClusterFile;
     use crate::deploy::applied_settings::StoredSettings;
-    use crate::deploy::history::History;
     use crate::deploy::observe::{ConfigFile, HostState};
 
     fn starter(hosts: &[&str]) -> Starter {

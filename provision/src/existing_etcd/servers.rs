@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn fenced_member_of_a_teardown_is_not_taken_for_etcd() {
-        let script = include_str!("../deploy/remote/scripts/fenced-member.sh");
+        let script = include_str!("../remote/scripts/fenced-member.sh");
         let unit = script
             .lines()
             .find_map(|line| line.strip_prefix("unit="))

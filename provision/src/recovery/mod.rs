@@ -31,7 +31,7 @@ provision_base::command_results! {
     results::RebuiltMember => ["recover", "recover-quorum", "restore"],
     results::NoRebuild => ["recover", "recover-quorum", "restore"],
     results::BestHost => ["recover-quorum"],
-    crate::deploy::remote::SurvivorState => ["recover-quorum"],
+    crate::remote::SurvivorState => ["recover-quorum"],
     crate::backup::newest::Survey => ["recovery-step"],
     crate::backup::newest::Source => ["recovery-step"],
     results::ProbedMembers => ["recovery-step"],

@@ -9,8 +9,8 @@ use serde_json::json;
 
 use crate::appliance::seed::{SeedFiles, SeedSet, write_seeds};
 use crate::clock;
+use crate::cluster_file::ClusterFile;
 use crate::command::{CommandError, shell_command};
-use crate::deploy::ClusterFile;
 use crate::deploy::plan::check_new_cluster;
 use crate::exit_code::Exit;
 use crate::host::parent_dir;

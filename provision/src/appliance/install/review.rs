@@ -11,9 +11,9 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::{image_files, replaced_files};
+use crate::cluster_file::listeners::{KEYS_OF_CLUSTER_FILE, is_default_of_cluster_file};
 use crate::command::CommandError;
 use crate::config::{AdvertisedUrl, CheckId, Cluster, HttpUrl, Profile, Spec, StartMode, exposure, protection};
-use crate::deploy::{KEYS_OF_CLUSTER_FILE, is_default_of_cluster_file};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ConfigVersion, GlobalArguments};
 use crate::host::prepare::{Configuration, PreparedTarget, WhenMissing, configuration, prepare};

@@ -199,7 +199,7 @@ mod tests {
     #[test]
     fn defaults_do_not_keep_a_host_from_joining_a_cluster() {
         let cluster = "hosts = [{ name = 'a', address = '10.0.0.1' }, { name = 'b', address = '10.0.0.2' }]";
-        let cluster = crate::deploy::ClusterFile::parse("c.toml".as_ref(), cluster).expect("valid");
+        let cluster = crate::cluster_file::ClusterFile::parse("c.toml".as_ref(), cluster).expect("valid");
         let [defaults, _] = baked("cluster.size = 1\nclients = [{ name = 'web', write = ['/web/'] }]");
         assert_eq!(
             spec_of(&[defaults, cluster.hosts[0].config_text()]),

@@ -12,9 +12,9 @@ use sha2::{Digest, Sha256};
 
 use super::disk::make_disk;
 use super::user_data::{Secrets, SeededHost, check_hosts, render_all};
+use crate::cluster_file::HostEntry;
 use crate::command::{CommandError, ErrorKind, Hint, rerun, shell_command};
 use crate::config::MemberName;
-use crate::deploy::HostEntry;
 use crate::host::{HostError, Ownership, file_error, lock, remove_if_present, replace_file, state_file};
 
 const RECORD_FILE: &str = "seeds.json";

@@ -8,9 +8,9 @@ use serde_json::Value;
 
 use super::settings::SeedSettings;
 use super::{Enrollment, SeedDocument};
+use crate::cluster_file::HostEntry;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{TlsMode, is_certificate_name};
-use crate::deploy::HostEntry;
 use crate::paths::{SEED_FILE, USER_DATA_LAYER};
 use crate::pki::{self, SIGNER_PORT, TokenSecret};
 

@@ -11,15 +11,15 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::client::parallel_map;
+use crate::cluster_file::ClusterFile;
 use crate::command::CommandError;
 use crate::deploy::context::{Context, LOCK_TIMEOUT, Options};
-use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::inspect;
-use crate::deploy::remote::{Reply, SHORT_LIMIT};
 use crate::deploy::results::{ForwardedResults, HostResult};
 use crate::exit_code::Exit;
 use crate::host::arguments::ClusterCall;
 use crate::output::Output;
+use crate::remote::{Reply, SHORT_LIMIT};
 
 pub(super) const PHASE: &str = "hosts";
 /// A host that is switched off delays every command by the timeout of `ssh`.

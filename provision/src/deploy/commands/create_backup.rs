@@ -6,14 +6,14 @@ use std::path::Path;
 
 use crate::backup::commands::create::{CreateArguments, SavedBackup};
 use crate::backup::hash_file;
+use crate::cluster_file::ClusterFile;
 use crate::command::{CommandError, Hint};
 use crate::deploy::context::{Context, Options};
-use crate::deploy::file::ClusterFile;
-use crate::deploy::remote::{Remote, Request};
 use crate::deploy::results::ClusterBackup;
 use crate::exit_code::Exit;
 use crate::host::{file_error, remove_if_present, sync_parent};
 use crate::output::{Output, StepStatus};
+use crate::remote::{Remote, Request};
 
 const PHASE: &str = "backup";
 

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
+use crate::cluster_file::ClusterFile;
 use crate::command::guard::Consent;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ClusterId, StoragePrefix, TimeSpan};
-use crate::deploy::ClusterFile;
 use crate::deploy::context::{AbsentHosts, Context, DEFAULT_TRIAL, DEFAULT_WAIT, Options, PackageUse, UpgradeOptions};
 use crate::deploy::converge::{Run, converge, with_next_step};
 use crate::deploy::plan::Intent;

@@ -11,7 +11,6 @@ use crate::client::{MemberAddress, MemberClient, MemberError};
 use crate::command::CommandError;
 use crate::config::{self, Spec, TlsMode};
 use crate::deploy::observe::{ConfigFile, HostState, OtherEtcd, SeenClient};
-use crate::deploy::remote::PROTOCOL;
 use crate::diagnosis::{Observation, Observer, Scope};
 use crate::exit_code::Exit;
 use crate::host::addresses::own_addresses;
@@ -22,6 +21,7 @@ use crate::host::prepare::{WhenMissing, configuration};
 use crate::host::{RealHost, ServerBinary, file_error, is_data_disk_unmounted, server_damage};
 use crate::output::Output;
 use crate::pki::{self, PkiInventory, TrustedCas};
+use crate::remote::PROTOCOL;
 use crate::setup::observe::server_check;
 use crate::{clock, paths};
 

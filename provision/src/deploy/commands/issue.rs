@@ -5,19 +5,19 @@
 use std::path::Path;
 
 use crate::client::parallel_map;
+use crate::cluster_file::ClusterFile;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{LeafRole, TlsMode};
 use crate::deploy::context::{Context, Options};
 use crate::deploy::converge::Run;
 use crate::deploy::execute::{Credentials, sign};
-use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::{Host, observe};
 use crate::deploy::plan::{refuse_foreign, signing_host};
-use crate::deploy::remote::SHORT_LIMIT;
 use crate::exit_code::Exit;
 use crate::output::Output;
 use crate::pki::commands::issue::{self, IssueArguments};
 use crate::pki::{FileOwner, Rotation};
+use crate::remote::SHORT_LIMIT;
 
 pub(crate) fn run(path: &Path, request: &IssueArguments, output: &Output) -> Result<Exit, CommandError> {
     let file = ClusterFile::read(path)?;

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::clock::{self, Deadline};
+use crate::cluster_file::ClusterFile;
 use crate::command::guard::{self, Consent, Loss};
 use crate::command::rerun::same_command;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
@@ -14,16 +15,15 @@ use crate::deploy::confirm;
 use crate::deploy::context::{AbsentHosts, Context, Options};
 use crate::deploy::converge::Run;
 use crate::deploy::execute::{self, Credentials, read_authority_file, write_authority_file};
-use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::{Host, observe};
 use crate::deploy::plan::Intent;
 use crate::deploy::plan::rotation::{self, Next};
-use crate::deploy::remote::{Readers, Request, Script};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
 use crate::pki::commands::rotate::RotateArguments;
 use crate::pki::results::RotationResult;
 use crate::pki::{CertDir, CertificateAuthority, Rotation, RotationPhase};
+use crate::remote::{Readers, Request, Script};
 
 const PHASE: &str = "pki";
 /// The longest run has no old key: it removes lost members, starts, distributes the trust, switches, installs the key,

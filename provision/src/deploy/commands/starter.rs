@@ -5,19 +5,19 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
+use crate::cluster_file::ClusterFile;
+use crate::cluster_file::history::{self, History};
 use crate::command::CommandError;
 use crate::config::{ConfigError, Profile};
-use crate::deploy::ClusterFile;
 use crate::deploy::applied_settings::StoredSettings;
 use crate::deploy::context::{Context, LOCK_TIMEOUT, Options, PackageUse};
-use crate::deploy::history::{self, History};
 use crate::deploy::kubernetes_size::KubernetesSize;
 use crate::deploy::observe::{PresentConfig, inspect};
-use crate::deploy::remote::Format;
 use crate::deploy::starter::{HostArgument, Starter};
 use crate::exit_code::Exit;
 use crate::host::file_error;
 use crate::output::Output;
+use crate::remote::Format;
 
 /// Where a package of this version is looked for.
 const PACKAGE_DIRS: [&str; 3] = [".", "target/deb", "target/dist"];

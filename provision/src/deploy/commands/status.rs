@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use super::all_hosts::{HostReply, PHASE, WAITING_FOR_ALL, reading_within};
 use crate::client::parallel_map;
+use crate::cluster_file::ClusterFile;
+use crate::cluster_file::history::{self, History};
 use crate::command::{CommandError, shell_command};
 use crate::deploy::context::{Context, member_without_report};
-use crate::deploy::history::{self, History};
-use crate::deploy::remote::{Outcome, Remote, Reply};
 use crate::deploy::results::ObservedHost;
-use crate::deploy::{ClusterFile, earlier_releases, situation};
+use crate::deploy::{earlier_releases, situation};
 use crate::diagnosis::{Member, Situation};
 use crate::output::Output;
+use crate::remote::{Outcome, Remote, Reply};
 
 pub(crate) struct ClusterStatus {
     /// The replies to `provision status --json`.

@@ -6,16 +6,16 @@ use std::time::Duration;
 use provision_base::package_manager::PackageManager;
 
 use crate::clock::{self, Deadline};
+use crate::cluster_file::ClusterFile;
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::deploy::context::{Context, LOCK_TIMEOUT, Options};
-use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::{ClusterMember, HostState, inspect};
-use crate::deploy::remote::{Progress, Remote, Request};
 use crate::deploy::results::UpdatedHosts;
 use crate::exit_code::Exit;
 use crate::host::arguments::ClusterCall;
 use crate::maintenance::commands::update_os::UpdateResult;
 use crate::output::{Output, StepStatus};
+use crate::remote::{Progress, Remote, Request};
 
 const PHASE: &str = "update-os";
 /// How long a host may take to reboot and rejoin. Servers spend minutes in their firmware.

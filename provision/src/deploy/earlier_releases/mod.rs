@@ -20,15 +20,14 @@ pub(super) mod plan;
 pub(crate) mod recovery;
 pub(super) mod status;
 
-use super::file::listeners::REQUIRE_USERS;
-use super::file::settings::Settings;
 use super::observe::Host;
-use super::remote::{Package, RecoveryStep, Remote, Script};
+use crate::cluster_file::listeners::REQUIRE_USERS;
+use crate::cluster_file::settings::Settings;
 use crate::command::CommandError;
-use crate::exit_code::Exit;
+use crate::remote::{Package, RecoveryStep, Remote, Script};
 use crate::{config, paths, version};
 
-/// The release of the `provision` that answers on a host, by its [`PROTOCOL`](super::remote::PROTOCOL).
+/// The release of the `provision` that answers on a host, by its [`PROTOCOL`](crate::remote::PROTOCOL).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Release {
     V0_1_0,
@@ -99,11 +98,6 @@ pub(super) fn has_unreadable_key(text: &str) -> bool {
 /// Release 0.1.0 has no `upgrade --downgrade`. The package's own `provision` runs that request.
 pub(super) fn has_downgrade_flag(package: &Package) -> bool {
     !version::is_older(&package.version, "0.2.0")
-}
-
-/// The errors of release 0.1.0 have no kind, so only the exit code tells.
-pub(super) fn may_lack_config(exit: Exit) -> bool {
-    exit == Exit::BadConfiguration
 }
 
 /// Up to release 0.2.0, a host has no separate file with the applied settings.

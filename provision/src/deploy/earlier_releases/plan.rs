@@ -3,10 +3,10 @@
 use serde::Deserialize;
 
 use crate::command::CommandError;
-use crate::deploy::remote::Outcome;
 use crate::host::UnitAction;
 use crate::output::{StepEvent, StepStatus};
 use crate::paths::SERVER_UNIT;
+use crate::remote::Outcome;
 use crate::setup::plan::{ConflictFacts, UnitStepFacts};
 use crate::setup::results::{HostPlan, PlanConflict, PlanEffects};
 use crate::setup::warning::{PlanWarning, WarningTopic};
@@ -62,7 +62,7 @@ fn warning(step: StepEvent) -> Option<PlanWarning> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::deploy::remote::Reply;
+    use crate::remote::Reply;
 
     const RESULT: &str = r#"{"result":{"conflicts":1,"in_sync":false,"resumes":false,"steps":1},"v":1}"#;
 

@@ -5,7 +5,7 @@ use crate::backup::newest::{Position, Reading, Source, SourceKind, Survey, Unrea
 use crate::command::{CommandError, Hint};
 use crate::config::StoragePrefix;
 use crate::deploy::observe::Host;
-use crate::deploy::remote::{Outcome, RecoveryStep, SurvivorState};
+use crate::remote::{Outcome, RecoveryStep, SurvivorState};
 
 /// Release 0.3.0 cannot compare its member with the listings.
 pub(crate) fn possible_reading(host: &Host, wanted: Reading) -> Reading {

@@ -5,9 +5,9 @@ use serde_json::Value;
 
 use crate::command::CommandError;
 use crate::deploy::observe::inspect;
-use crate::deploy::remote::{Remote, Reply};
 use crate::diagnosis::{Member, Observation};
 use crate::exit_code::Exit;
+use crate::remote::{Remote, Reply};
 
 /// The status of release 0.2.0 has no `observation`, nor has that of a host without a configuration.
 pub(in crate::deploy) fn member(

@@ -7,7 +7,6 @@ use crate::command::{CommandError, Failure};
 use crate::config::{LeafRole, TlsMode};
 use crate::deploy::context::Context;
 use crate::deploy::observe::Host;
-use crate::deploy::remote::{Readers, Remote, Request, Script};
 use crate::exit_code::Exit;
 use crate::host::HostError;
 use crate::output::StepStatus;
@@ -15,6 +14,7 @@ use crate::pki::commands::issue::Signed;
 use crate::pki::{
     APPLICATIONS_FILE, Applications, AuthorityChange, CertDir, CertificateAuthority, SharedAuthority, signing_files,
 };
+use crate::remote::{Readers, Remote, Request, Script};
 
 impl Task<'_> {
     pub(super) fn restore_ca(&self) -> Result<(), CommandError> {

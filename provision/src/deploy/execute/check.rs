@@ -4,8 +4,8 @@ use crate::checks::{FindingEvent, Verdict};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{CheckId, Profile};
 use crate::deploy::observe::Host;
-use crate::deploy::remote::{Outcome, Progress, Request};
 use crate::exit_code::Exit;
+use crate::remote::{Outcome, Progress, Request};
 
 /// Checks that only warn on a single host, whose peers may be set up later. Here all hosts must work together.
 const REQUIRED_FOR_NEW_MEMBERS: [CheckId; 2] = [CheckId::NetReach, CheckId::NetFirewall];

@@ -10,12 +10,12 @@ use crate::config::{ByteSize, ClusterId, TlsMode};
 use crate::deploy::context::Context;
 use crate::deploy::observe::{Host, RecoveryRecord};
 use crate::deploy::plan::applications::{AccessPlan, PHASE as CLIENTS};
-use crate::deploy::remote::{Request, Script};
 use crate::deploy::results::{DeployedCluster, DeployedMember};
 use crate::deploy::situation;
 use crate::diagnosis::{BackupAge, State};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
+use crate::remote::{Request, Script};
 
 /// The key with which the cluster is tested.
 const TEST_KEY: &str = "/provision/deploy/test";

@@ -25,7 +25,6 @@ use std::time::Duration;
 use super::context::Context;
 use super::observe::Host;
 use super::plan::{Action, Step};
-use super::remote::{Input, Outcome, Progress, Readers, Remote, Request, Script};
 use crate::client::parallel_map;
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Hint, shell_command};
@@ -34,6 +33,7 @@ use crate::deploy::earlier_releases;
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 use crate::paths;
+use crate::remote::{Input, Outcome, Progress, Readers, Remote, Request, Script};
 
 /// The pause before a command is repeated that found a lock held.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);

@@ -3,9 +3,9 @@
 use nix::unistd::{Uid, User};
 
 use crate::client::parallel_map;
+use crate::cluster_file::history::{self, History};
 use crate::command::CommandError;
 use crate::deploy::context::Context;
-use crate::deploy::history::{self, History};
 use crate::deploy::observe::Host;
 use crate::{clock, pki};
 

@@ -1,16 +1,16 @@
 //! Stops the units of a host whose member was removed, and deletes its keys and its secrets for the bucket. Its data
 //! and backups stay.
 
+use crate::cluster_file::HostEntry;
+use crate::cluster_file::history::History;
 use crate::command::{CommandError, shell_command};
 use crate::config::{LeafRole, MemberName, Spec};
-use crate::deploy::HostEntry;
 use crate::deploy::applied_settings::StoredSettings;
 use crate::deploy::context::Context;
-use crate::deploy::history::History;
 use crate::deploy::observe::{Host, PresentConfig, inspect};
-use crate::deploy::remote::{Remote, Script};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
+use crate::remote::{Remote, Script};
 
 /// A host that cannot be reached only causes a warning, because it is often gone. `has_ca` says whether a remaining
 /// host has the cluster's own CA.

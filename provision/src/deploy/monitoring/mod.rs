@@ -20,8 +20,8 @@ use std::path::Path;
 use askama::Template;
 use serde_json::json;
 
-use super::HostEntry;
 use super::context::Context;
+use crate::cluster_file::HostEntry;
 use crate::command::{CommandError, shell_command};
 use crate::config::TlsMode;
 use crate::host::render::{self, RenderError, render_template};

@@ -10,7 +10,7 @@ use holdfast_tests::ports::{free_port, free_ports};
 
 use super::*;
 use crate::client::test_server::{path, rendered_env, wait_until_healthy};
-use crate::deploy::ClusterFile;
+use crate::cluster_file::ClusterFile;
 use crate::pki::{self, CertDir, FileOwner};
 use crate::{clock, config};
 

@@ -7,8 +7,8 @@ use crate::backup::commands::list::BackupList;
 use crate::clock;
 use crate::command::CommandError;
 use crate::config::{KeySource, StoragePrefix};
-use crate::deploy::remote::{Readers, Remote, Request, Script};
 use crate::exit_code::Exit;
+use crate::remote::{Readers, Remote, Request, Script};
 
 /// What the bucket knows about a cluster.
 #[derive(Clone, Debug, Default)]

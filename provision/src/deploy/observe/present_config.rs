@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::host_state::{ConfigFile, HostState};
+use crate::cluster_file::DERIVED_KEYS;
+use crate::cluster_file::listeners::{self, ACCEPT_UNAUTHENTICATED, KEYS_OF_CLUSTER_FILE, REQUIRE_USERS};
+use crate::cluster_file::settings::{Key, Settings, is_from_deploy, show};
 use crate::command::CommandError;
 use crate::config::{self, AdvertisedUrl, Cluster, Spec, TlsMode, is_baked_layer};
 use crate::deploy::applied_settings::StoredSettings;
-use crate::deploy::file::DERIVED_KEYS;
-use crate::deploy::file::listeners::{self, ACCEPT_UNAUTHENTICATED, KEYS_OF_CLUSTER_FILE, REQUIRE_USERS};
-use crate::deploy::file::settings::{Key, Settings, is_from_deploy, show};
 use crate::paths;
 
 /// The configuration that is in effect on a host.
@@ -232,8 +232,8 @@ mod tests {
     use std::path::Path;
 
     use super::*;
+    use crate::cluster_file::ClusterFile;
     use crate::config::Profile;
-    use crate::deploy::ClusterFile;
     use crate::host::render;
 
     const DROP_IN: &str = "/etc/holdfast/provision.d/50-user-data.toml";

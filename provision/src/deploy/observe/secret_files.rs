@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use super::{Backups, Host, find_backups};
 use crate::backup::encryption;
+use crate::cluster_file::SecretFile;
 use crate::command::CommandError;
 use crate::command::guard::{Consent, Loss};
 use crate::config::{KeySource, SecretSource};
-use crate::deploy::file::SecretFile;
-use crate::deploy::remote::{Remote, Script};
+use crate::remote::{Remote, Script};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SecretFiles {

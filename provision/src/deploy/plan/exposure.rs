@@ -2,16 +2,14 @@
 
 use super::securing::applied;
 use super::{Intent, Plan, select};
+use crate::cluster_file::listeners::PLAIN_PORT;
+use crate::cluster_file::{ClusterFile, HostEntry};
 use crate::command::guard::Consent;
 use crate::command::{CommandError, Hint};
 use crate::config::exposure::{self, ExistingStore, Wanted};
 use crate::config::{ClientEntry, HttpUrl, Spec};
 use crate::deploy::earlier_releases::Release;
 use crate::deploy::observe::Host;
-use crate::deploy::{ClusterFile, HostEntry};
-
-/// The setting in the consent to closing the port for clients without TLS.
-pub(crate) const PLAIN_PORT: &str = "tls.plain";
 
 pub(super) fn guard(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
     // A run that has begun has passed this check, and may since have stopped the members that list the users.

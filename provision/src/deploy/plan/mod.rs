@@ -24,7 +24,7 @@ mod standing;
 mod tests;
 
 pub(crate) use certificates::signing_host;
-pub(crate) use exposure::{PLAIN_PORT, check_new_cluster};
+pub(crate) use exposure::check_new_cluster;
 pub(crate) use identity::refuse_foreign;
 
 use self::certificates::LostCa;

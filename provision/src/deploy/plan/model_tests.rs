@@ -12,13 +12,13 @@ use super::rotation::Next;
 use super::tests::{fresh, remote};
 use super::*;
 use crate::client::access::{AccessState, Grant};
+use crate::cluster_file::ClusterFile;
 use crate::command::{CommandError, guard};
 use crate::config::{ClusterRecord, MemberId, RecordedMember, Stage, quorum};
-use crate::deploy::ClusterFile;
 use crate::deploy::observe::{NewestBackup, SeenClient};
-use crate::deploy::remote::Remote;
 use crate::diagnosis::MemberState;
 use crate::pki::{PkiInventory, Rotation, RotationPhase};
+use crate::remote::Remote;
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];
 const APPLICATIONS: [&str; 2] = ["dns", "web"];

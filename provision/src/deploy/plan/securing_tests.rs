@@ -10,9 +10,10 @@ use super::model_tests::seeded;
 use super::securing::{Round, assign_rounds};
 use super::tests::{cluster, outcome};
 use super::*;
+use crate::cluster_file::ClusterFile;
+use crate::cluster_file::listeners;
+use crate::cluster_file::listeners::PLAIN_PORT;
 use crate::config::Spec;
-use crate::deploy::ClusterFile;
-use crate::deploy::file::listeners;
 use crate::pki::PkiInventory;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use provision_base::package_manager::PackageManager;
 
 use super::{Intent, Plan};
+use crate::cluster_file::settings::{Key, show};
 use crate::command::{Hint, rerun, shell_command};
 use crate::config::{self, HttpUrl, Spec};
-use crate::deploy::file::settings::{Key, show};
 use crate::deploy::observe::{Host, SettingChange};
 use crate::paths;
 

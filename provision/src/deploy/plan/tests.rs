@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::*;
+use crate::cluster_file::history::History;
+use crate::cluster_file::{ClusterFile, HostEntry};
 use crate::command::guard;
 use crate::config::{ClusterRecord, MemberId, RecordedMember, Stage};
-use crate::deploy::history::History;
 use crate::deploy::observe::secret_files::SecretFiles;
 use crate::deploy::observe::{HostState, NewestBackup, SeenClient};
-use crate::deploy::remote::{ControlDir, PROTOCOL, Remote, Session};
-use crate::deploy::{ClusterFile, HostEntry};
 use crate::diagnosis::MemberState;
 use crate::pki::{PkiInventory, RecordedCa};
+use crate::remote::{ControlDir, PROTOCOL, Remote, Session};
 
 const CA: &str = "ca";
 
@@ -872,7 +872,7 @@ fn plan_names_the_settings_in_which_the_images_of_hosts_differ() {
     let notes = |images: [&str; 3]| {
         let mut file = file("abc");
         for (entry, image) in file.hosts.iter_mut().zip(images) {
-            let defaults = crate::deploy::file::settings::Settings::from_table(image.parse().expect("TOML"));
+            let defaults = crate::cluster_file::settings::Settings::from_table(image.parse().expect("TOML"));
             *entry = crate::deploy::image_defaults::complete(entry, &defaults, false).expect("valid");
         }
         let hosts = cluster(&file, "abc", "");

@@ -22,11 +22,11 @@ use crate::deploy::context::Context;
 use crate::deploy::converge::{self, Run, with_next_step};
 use crate::deploy::earlier_releases::{Release, recovery as earlier_releases};
 use crate::deploy::observe::{Host, RecoveryRecord, find_backups};
-use crate::deploy::remote::{RecoveryStep, Script};
 use crate::deploy::{confirm, execute, plan as deployment, situation};
 use crate::diagnosis::{Condition, Situation};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
+use crate::remote::{RecoveryStep, Script};
 
 #[derive(PartialEq)]
 pub(super) enum Task {

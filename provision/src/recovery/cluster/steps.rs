@@ -11,13 +11,13 @@ use crate::config::StoragePrefix;
 use crate::deploy::converge::converge_members;
 use crate::deploy::earlier_releases::{Release, recovery as earlier_releases};
 use crate::deploy::observe::{Host, RecoveryRecord};
-use crate::deploy::remote::RecoveryStep;
-use crate::deploy::remote::{Outcome, Request, Script};
 use crate::deploy::{execute, plan};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 use crate::recovery::decision::{Data, Decision, Way};
 use crate::recovery::plan::{Action, Step};
+use crate::remote::RecoveryStep;
+use crate::remote::{Outcome, Request, Script};
 
 impl Cluster<'_> {
     pub(super) fn execute_step(&mut self, step: &Step, decision: &Decision) -> Result<(), CommandError> {

@@ -6,14 +6,14 @@ use clap::Args;
 use serde_json::json;
 
 use crate::backup::newest::{Comparison, Reading};
+use crate::cluster_file::ClusterFile;
 use crate::command::guard::Consent;
 use crate::command::{CommandError, shell_command};
 use crate::config::{ClusterId, StoragePrefix};
+use crate::deploy::applied_settings;
 use crate::deploy::context::{AbsentHosts, Context, Options, PackageUse};
 use crate::deploy::converge::Run;
 use crate::deploy::plan::Intent;
-use crate::deploy::remote::SurvivorState;
-use crate::deploy::{ClusterFile, applied_settings};
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration};
@@ -25,6 +25,7 @@ use crate::recovery::host::rebuild::{LocationArguments, Rebuild};
 use crate::recovery::host::units::Locks;
 use crate::recovery::pipeline;
 use crate::recovery::request::{Goal, Request};
+use crate::remote::SurvivorState;
 
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArguments {

@@ -6,7 +6,6 @@ use crate::backup::ahead;
 use crate::backup::newest::Reading;
 use crate::command::CommandError;
 use crate::config::StoragePrefix;
-use crate::deploy::remote::RecoveryStep;
 use crate::exit_code::Exit;
 use crate::host::arguments::GlobalArguments;
 use crate::host::prepare::{WhenMissing, configuration};
@@ -15,6 +14,7 @@ use crate::recovery::host::rebuild::{LocationArguments, Rebuild};
 use crate::recovery::host::units::{self, Locks};
 use crate::recovery::liveness::{Response, Watch};
 use crate::recovery::results::{NoArchive, ProbedMembers};
+use crate::remote::RecoveryStep;
 
 #[derive(Debug, Args)]
 pub(crate) struct StepArguments {

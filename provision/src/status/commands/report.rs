@@ -12,13 +12,13 @@ use provision_base::subprocess::Subprocess;
 
 use crate::command::CommandError;
 use crate::config::ByteSize;
-use crate::deploy::SHORT_LIMIT;
 use crate::deploy::commands::all_hosts;
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterArgument, GlobalArguments};
 use crate::host::space::FileSystem;
 use crate::host::{file_error, systemd};
 use crate::output::{Output, sanitize};
+use crate::remote::SHORT_LIMIT;
 use crate::status::results::{PrintedReport, SavedReport};
 use crate::{clock, paths};
 

@@ -7,11 +7,11 @@ use clap::Args;
 use nix::unistd::Uid;
 use serde_json::json;
 
+use crate::cluster_file::history::{self, History};
 use crate::command::CommandError;
 use crate::config::{Spec, TimeSpan};
 use crate::deploy::commands::all_hosts::{relay_events, show_heading};
 use crate::deploy::commands::status::{ClusterStatus, collect};
-use crate::deploy::history::{self, History};
 use crate::diagnosis::{Condition, DiskLoss, Member, Observation, Observer, Scope, Situation};
 use crate::exit_code::Exit;
 use crate::host::arguments::{ClusterArgument, ConfigVersion, GlobalArguments};

@@ -14,9 +14,9 @@ use crate::config::{KeySource, SecretSource, quorum};
 use crate::deploy::context::Context;
 use crate::deploy::execute::send_until_unlocked;
 use crate::deploy::observe::{ClusterMember, Host};
-use crate::deploy::remote::{Input, Readers, Request, Script};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
+use crate::remote::{Input, Readers, Request, Script};
 
 /// The client port of a fenced member. It is below the ephemeral ports and the node ports of Kubernetes.
 const FENCED_PORT: u16 = 23791;

@@ -9,19 +9,19 @@ use clap::Args;
 use serde_json::json;
 
 use crate::client::parallel_map;
+use crate::cluster_file::ClusterFile;
 use crate::command::confirm::{confirm, finish_plan_only};
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::quorum;
 use crate::deploy::context::{AbsentHosts, Context, Options};
 use crate::deploy::converge::Run;
 use crate::deploy::execute::{BucketSecret, delete_bucket_secrets, delete_saved_ca};
-use crate::deploy::file::ClusterFile;
 use crate::deploy::observe::{ClusterMember, Host, observe};
 use crate::deploy::plan::refuse_foreign;
-use crate::deploy::remote::{Format, Script, UNINSTALLER};
 use crate::deploy::results::Teardown;
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
+use crate::remote::{Format, Script, UNINSTALLER};
 
 const PHASE: &str = "teardown";
 

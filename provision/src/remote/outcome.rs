@@ -12,12 +12,11 @@ use crate::backup::commands::list::{BackupLine, BackupList};
 use crate::backup::{BackupMeta, RemoteBackupInfo};
 use crate::checks::FindingEvent;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
-use crate::deploy::earlier_releases;
 use crate::exit_code::Exit;
 use crate::output::{ErrorEvent, StepEvent};
 
 /// The version of the requests and their results, which a host reports with its state. Raise it once for a release that
-/// adds either, and say in [`earlier_releases`] what the previous one lacks.
+/// adds either, and say in `deploy/earlier_releases` what the previous one lacks.
 pub(crate) const PROTOCOL: u32 = 7;
 
 /// The output of a `provision --json` command.
@@ -32,7 +31,7 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
-    pub(in crate::deploy) fn new(host: &str, reply: &Reply) -> Outcome {
+    pub(crate) fn new(host: &str, reply: &Reply) -> Outcome {
         let events: Vec<Value> = reply
             .stdout
             .lines()
@@ -86,7 +85,7 @@ impl Outcome {
     pub(super) fn may_lack_config(&self) -> bool {
         match self.failure.as_ref().and_then(|event| event.kind.as_deref()) {
             Some(kind) => kind == ErrorKind::ConfigurationUnreadable.json_name(),
-            None => earlier_releases::may_lack_config(self.exit) && !self.is_unknown_request(),
+            None => self.exit == Exit::BadConfiguration && !self.is_unknown_request(),
         }
     }
 

@@ -11,6 +11,8 @@ use crate::config::{Host, HttpUrl};
 pub(crate) const KEYS: [&str; 3] = ["listen.client", "listen.peer", "listen.metrics"];
 pub(crate) const ACCEPT_UNAUTHENTICATED: &str = "listen.accept_unauthenticated";
 pub(crate) const REQUIRE_USERS: &str = "tls.require_users";
+/// The setting in the consent to closing the port for clients without TLS.
+pub(crate) const PLAIN_PORT: &str = "tls.plain";
 const CLIENT_KEYS: [&str; 2] = ["listen.client", "listen.advertise_client"];
 const PEER_KEYS: [&str; 2] = ["listen.peer", "listen.advertise_peer"];
 /// The arguments of [`HttpUrl::with_tls`].

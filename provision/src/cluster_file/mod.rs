@@ -1,8 +1,9 @@
 //! The cluster's file: the keys of `provision.toml`, shared by all hosts, plus `[deploy]`, `[seed]`, `[[hosts]]` and
-//! `[[clients]]`.
+//! `[[clients]]`. The hosts record which versions of it were deployed ([`history`]).
 
-pub(super) mod listeners;
-pub(super) mod settings;
+pub(crate) mod history;
+pub(crate) mod listeners;
+pub(crate) mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -25,7 +26,7 @@ use crate::exit_code::Exit;
 use crate::host::state::Sha256Hex;
 
 /// The keys that are derived from `[[hosts]]`.
-pub(super) const DERIVED_KEYS: [&str; 6] = [
+pub(crate) const DERIVED_KEYS: [&str; 6] = [
     "node.name",
     "cluster.mode",
     "cluster.members",
@@ -148,7 +149,7 @@ struct Address(#[schemars(with = "String")] Host);
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
-pub(super) struct Destination(pub(super) String);
+pub(crate) struct Destination(pub(super) String);
 
 /// The file's schema, from those of `provision.toml` and of the table `seed`.
 #[cfg(test)]

@@ -6,10 +6,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::ClusterFile;
-use super::file::Destination;
-use super::file::listeners::ACCEPT_UNAUTHENTICATED;
-use super::plan::PLAIN_PORT;
+use super::listeners::{ACCEPT_UNAUTHENTICATED, PLAIN_PORT};
+use super::{ClusterFile, Destination};
 use crate::applications::ManagedUser;
 use crate::command::guard::{Consent, Loss};
 use crate::config::{ClientEntry, MemberName};

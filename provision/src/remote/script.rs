@@ -33,12 +33,12 @@ const FENCED_MEMBER: &str = include_str!("scripts/fenced-member.sh");
 const ISSUE: &str = include_str!("scripts/issue.sh");
 
 /// The tarball is installed and removed with the maintainer scripts of the Debian package, so that the two cannot diverge.
-pub(super) const POSTINST: &str = include_str!("../../../../packaging/debian/postinst");
+pub(super) const POSTINST: &str = include_str!("../../../packaging/debian/postinst");
 pub(super) const UNINSTALL: &str = concat!(
     "#!/bin/sh\nset -e\n\nprerm() (\n",
-    include_str!("../../../../packaging/debian/prerm"),
+    include_str!("../../../packaging/debian/prerm"),
     ")\n\npostrm() (\n",
-    include_str!("../../../../packaging/debian/postrm"),
+    include_str!("../../../packaging/debian/postrm"),
     ")\n\n",
     with_tarball_record!("scripts/uninstall.sh"),
 );

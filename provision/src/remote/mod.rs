@@ -26,8 +26,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::ssh::{Call, Ssh, SshError};
-use super::HostEntry;
 use crate::backup::hash_file;
+use crate::cluster_file::HostEntry;
 use crate::command::{CommandError, Hint, ShellCommand, shell_command};
 use crate::exit_code::Exit;
 use crate::host::arguments::{APPLIED_VARIABLE, STAGED_VARIABLE};
