@@ -201,7 +201,7 @@ fn one_module_runs_systemctl() {
         .filter(runs_it)
         .map(|(path, ..)| path)
         .collect();
-    assert_eq!(found, [Path::new("provision/src/host/systemd.rs")]);
+    assert_eq!(found, [Path::new("provision/src/host/systemd/mod.rs")]);
 }
 
 /// A string has no kind and no hints. Parsers may return one, because clap and serde take only its text.

@@ -5,8 +5,8 @@ use super::common::Hook;
 use crate::command::CommandError;
 use crate::existing_etcd::{AdoptionRecord, ownership};
 use crate::exit_code::Exit;
-use crate::host::arguments::{ConfigVersion, GlobalArguments};
-use crate::host::prepare::{WhenMissing, configuration};
+use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
+use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::output::Output;
 
 /// The server's exit code for data that it cannot use. systemd does not restart it then.

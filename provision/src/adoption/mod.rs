@@ -22,7 +22,7 @@ use crate::command::CommandError;
 use crate::config::Spec;
 use crate::existing_etcd::AdoptionRecord;
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
+use crate::invocation::arguments::GlobalArguments;
 use crate::output::Output;
 
 provision_base::command_results! {

@@ -10,9 +10,9 @@ use crate::client::{MemberAddress, MemberClient, health};
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::MemberId;
 use crate::existing_etcd::{AdoptionRecord, EtcdServer, Inheritance, ownership, purge_guard};
-use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::{WhenMissing, prepare};
 use crate::host::{Host, HostError, UnitAction, systemd};
+use crate::invocation::arguments::GlobalArguments;
+use crate::invocation::prepare::{WhenMissing, prepare};
 use crate::output::{Output, StepStatus};
 use crate::{clock, paths};
 

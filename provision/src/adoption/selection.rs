@@ -6,9 +6,9 @@ use crate::checks::has_data;
 use crate::command::{CommandError, Hint};
 use crate::config::Spec;
 use crate::existing_etcd::{EtcdServer, RunningEtcd, Supervisor};
-use crate::host::arguments::{ConfigVersion, GlobalArguments};
-use crate::host::prepare::{WhenMissing, configuration};
 use crate::host::systemd;
+use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
+use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::paths::SERVER_UNIT;
 
 const DEFAULT_CLIENT_PORT: u16 = 2379;

@@ -25,9 +25,9 @@ use crate::existing_etcd::{
     write_private_file,
 };
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
 use crate::host::{Host, HostError, Ownership, SavedOwnership, Target, file_error, replace_file};
+use crate::invocation::arguments::GlobalArguments;
+use crate::invocation::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
 use crate::maintenance::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
 use crate::output::{Output, StepStatus};
 use crate::paths::{self, SERVER_UNIT};

@@ -7,8 +7,8 @@ use std::path::Path;
 use provision_base::checks::{Check, CheckResult, Entry, FileSystemView};
 use provision_base::subprocess::Subprocess;
 
+use crate::host::network::tcp_sockets::{self, TcpState};
 use crate::host::systemd;
-use crate::host::tcp_sockets::{self, TcpState};
 
 /// How much of a command's output a verdict shows.
 const SHOWN_CHARACTERS_MAX: usize = 300;

@@ -8,7 +8,7 @@ use provision_base::package::PackagedFile;
 
 use crate::appliance::manual::{CompletionShell, completion_text, pages};
 use crate::config::{Profile, Spec};
-use crate::host::render::{self, RenderError};
+use crate::desired::{RenderError, render};
 use crate::paths;
 
 /// The directory of packaged units.
@@ -53,7 +53,7 @@ pub(crate) fn files(program: &clap::Command) -> Result<Vec<PackagedFile>, Render
         });
     };
     let mut units = Vec::new();
-    let desired = render::desired(&Spec::defaults(Profile::Prod), "")?;
+    let desired = crate::desired::desired(&Spec::defaults(Profile::Prod), "")?;
     for file in desired.files {
         if let Some(name) = crate::host::facts::unit_name(&file.path) {
             units.push(name.to_owned());
@@ -65,7 +65,7 @@ pub(crate) fn files(program: &clap::Command) -> Result<Vec<PackagedFile>, Render
             add(format!("{VENDOR_UNIT_DIR}/{name}"), content, false);
         } else if file.path == paths::NEEDRESTART_FILE {
             add(NEEDRESTART_FILE.to_owned(), file.content, false);
-        } else if render::PACKAGED.contains(&file.path.as_str()) {
+        } else if crate::desired::PACKAGED.contains(&file.path.as_str()) {
             add(file.path, file.content, false);
         }
     }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::clock;
 use crate::command::CommandError;
 use crate::config::{ClientEntry, LeafRole, Tls};
-use crate::host::DirKind;
+use crate::desired::DirKind;
 use crate::pki::{ApplicationDir, ApplicationSettings, PkiError, RevokedUsers, SIGNER_PORT, TrustedCas, due_at};
 
 pub(crate) struct ApplicationFiles<'a> {

@@ -10,7 +10,7 @@ use super::{BackupError, UnixTime};
 use crate::config::Spec;
 use crate::host::file_error;
 use crate::host::maintenance::runs::write_state_file;
-use crate::host::state::Sha256Hex;
+use crate::host::records::state::Sha256Hex;
 use crate::pki;
 
 /// The file in the maintenance directory with the random part of the ID. Machines from one template often have the same

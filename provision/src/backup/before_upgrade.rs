@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use super::snapshot::write_private;
 use super::{Author, BackupError, LocalBackups, ScratchDir};
 use crate::config::{ByteSize, Spec};
-use crate::host::server_tool::ExportWith;
-use crate::host::{ServerTool, chown_like, file_error, remove_if_present, state_file, sync_parent, tree_bytes};
+use crate::host::records::state_file;
+use crate::host::server::server_tool::ExportWith;
+use crate::host::{ServerTool, chown_like, file_error, remove_if_present, sync_parent, tree_bytes};
 use crate::output::Output;
 
 /// The file that marks a backup. Releases up to 0.4.0 ignore it.

@@ -15,7 +15,7 @@ use crate::client::{LogPosition, MemberClient};
 use crate::clock::Deadline;
 use crate::config::{Backup, IncarnationId, Spec};
 use crate::host::maintenance::runs::write_state_file;
-use crate::host::state_file;
+use crate::host::records::state_file;
 use crate::output::Output;
 
 /// The file in the maintenance directory with the end of the archive, as far as this disk knows it.

@@ -16,9 +16,11 @@ use super::retention::Removable;
 use super::{BackupError, BackupInfo, LocalBackups, snapshot};
 use crate::clock;
 use crate::config::Retention;
+use crate::desired::space::{FileSystem, Shares};
+use crate::host::disk::measure::allocated_bytes;
 use crate::host::maintenance::runs::write_history;
-use crate::host::space::{FileSystem, Shares, allocated_bytes};
-use crate::host::{file_error, remove_if_present, state_file};
+use crate::host::records::state_file;
+use crate::host::{file_error, remove_if_present};
 use crate::output::{Output, StepStatus};
 
 const PHASE: &str = "backup";

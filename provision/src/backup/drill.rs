@@ -19,7 +19,7 @@ use crate::clock::{self, Deadline};
 use crate::config::ByteSize;
 use crate::host::MemberDirs;
 use crate::host::maintenance::runs::write_history;
-use crate::host::state_file;
+use crate::host::records::state_file;
 use crate::host::{CheckSummary, HostError, RestoreOptions, ServerTool, chown_like, file_error};
 
 /// The name and cluster token of the test member, which never contacts other members.

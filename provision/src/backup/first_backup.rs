@@ -4,7 +4,7 @@ use provision_base::subprocess::Subprocess;
 use serde_json::json;
 
 use crate::config::Spec;
-use crate::host::render::BACKUP_TIMER;
+use crate::desired::BACKUP_TIMER;
 use crate::host::systemd;
 use crate::output::{Output, StepStatus};
 

@@ -10,12 +10,12 @@ use clap::Args;
 
 use crate::backup::{MemberDirs, NewMember};
 use crate::client::{MemberAddress, MemberClient, MemberStatus};
-use crate::command::{CommandError, ErrorKind, Hint};
+use crate::command::{CommandError, ErrorKind, Hint, signals};
 use crate::config::{AdvertisedUrl, Cluster, ClusterId, ClusterRecord, NodeName, RecordedMember, Spec, Stage};
-use crate::host::arguments::GlobalArguments;
 use crate::host::facts::{recorded_state, write_state};
-use crate::host::prepare::lock_host;
 use crate::host::{self, Host, RealHost, ServerTool, UnitAction};
+use crate::invocation::arguments::GlobalArguments;
+use crate::invocation::prepare::lock_host;
 use crate::paths::SERVER_UNIT;
 
 /// How long the server may take to read its new data.
@@ -67,11 +67,11 @@ impl<'a> LocalMember<'a> {
     ///
     /// # Errors
     /// When another command is changing the host.
-    pub(crate) fn lock(&self, global: &GlobalArguments) -> Result<Option<host::lock::FileLock>, CommandError> {
+    pub(crate) fn lock(&self, global: &GlobalArguments) -> Result<Option<host::files::lock::FileLock>, CommandError> {
         if self.has_service() {
             return lock_host(global).map(Some);
         }
-        host::ignore_hangup().map_err(host::file_error("handle", "signals"))?;
+        signals::ignore_hangup().map_err(host::file_error("handle", "signals"))?;
         Ok(None)
     }
 

@@ -7,7 +7,7 @@ use clap::Args;
 use super::LocalBackups;
 use crate::command::CommandError;
 use crate::config::{Remote, Spec};
-use crate::host::arguments::TestPaths;
+use crate::invocation::arguments::TestPaths;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BackupDirArguments {

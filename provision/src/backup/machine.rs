@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::{BackupError, UnixTime};
 use crate::config::IncarnationId;
 use crate::host::maintenance::runs::write_state_file;
-use crate::host::state::Sha256Hex;
-use crate::host::state_file;
+use crate::host::records::state::Sha256Hex;
+use crate::host::records::state_file;
 use crate::pki;
 
 /// In the maintenance directory.

@@ -10,11 +10,12 @@ use super::snapshot::remove_tree;
 use super::{Author, BackupError};
 use crate::clock::{self, Deadline};
 use crate::config::{ByteSize, ClusterId, MemberId, cluster_id_from_flags};
-use crate::host::space::{DATABASE_STEP, FileSystem};
+use crate::desired::DirKind;
+use crate::desired::space::{DATABASE_STEP, FileSystem};
 use crate::host::{
-    CheckSummary, RestoreOptions, ServerTool, chown_like, copy_tree, exchange, file_error, sync_parent, tree_bytes,
+    CheckSummary, MemberDirs, RestoreOptions, ServerTool, chown_like, copy_tree, exchange, file_error, sync_parent,
+    tree_bytes,
 };
-use crate::host::{DirKind, MemberDirs};
 
 /// Directory of the member's data, inside the data directory.
 const MEMBER: &str = "member";

@@ -15,8 +15,8 @@ use crate::backup::{self, BackupError, BackupMeta, ScratchDir, UnixTime, archive
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ByteSize, Spec, StoragePrefix};
-use crate::host::arguments::TestPaths;
 use crate::host::{LogSources, ReplaySummary, ServerTool, file_error};
+use crate::invocation::arguments::TestPaths;
 use crate::output::{Output, StepStatus};
 
 /// The phase label of the progress bars.

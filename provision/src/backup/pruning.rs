@@ -14,10 +14,10 @@ use super::{
 };
 use crate::command::Failure;
 use crate::config::{Retention, Spec, StoragePrefix};
-use crate::host::backup_place::is_archived;
-use crate::host::clock_doubt::{CLOCK_RECORD, ClockReading, ClockRecord};
+use crate::host::clock::doubt::{CLOCK_RECORD, ClockReading, ClockRecord};
+use crate::host::disk::backup_place::is_archived;
 use crate::host::maintenance::runs::write_state_file;
-use crate::host::state_file;
+use crate::host::records::state_file;
 use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::progress::ProgressLine;

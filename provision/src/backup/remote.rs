@@ -29,7 +29,7 @@ use crate::backup::store::{Object, Store, StoreError};
 use crate::clock::{self, Deadline};
 use crate::command::Failure;
 use crate::config::{ClusterId, KeySource, Remote, StoragePrefix};
-use crate::host::state::Sha256Hex;
+use crate::host::records::state::Sha256Hex;
 use crate::host::{ServerTool, file_error, read_secret, remove_if_present};
 use crate::progress::ProgressLine;
 

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::name::BackupName;
 use crate::backup::{BackupMeta, UnixTime};
 use crate::config::{Retention, StoragePrefix};
-use crate::host::clock_doubt::ClockReading;
+use crate::host::clock::doubt::ClockReading;
 
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;

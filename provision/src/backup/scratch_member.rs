@@ -19,7 +19,7 @@ use crate::client::socket::SERVER_NAME;
 use crate::client::{MemberClient, MemberError, TlsFiles};
 use crate::clock;
 use crate::config::{LeafRole, TimeSpan};
-use crate::host::server_tool::server_arguments;
+use crate::host::server::server_tool::server_arguments;
 use crate::host::{HostError, MemberDirs, ServerTool, file_error};
 use crate::pki::{CertificateAuthority, CertificateSpec, PkiError};
 
@@ -224,13 +224,13 @@ mod tests {
 
     use super::*;
     use crate::backup::drill::wait_for_leadership;
-    use crate::host::tcp_sockets::{self, TcpState};
+    use crate::host::network::tcp_sockets::{self, TcpState};
 
     #[test]
     fn only_the_owner_can_reach_the_server() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let options = ScratchOptions {
-            tool: &crate::host::server_tool::tests::built(),
+            tool: &crate::host::server::server_tool::tests::built(),
             dirs: MemberDirs {
                 data: &dir.path().join("data"),
                 wal: None,

@@ -8,7 +8,8 @@ use super::displacement::{Candidate, expected_removals, total_bytes};
 use super::pruning::{expired_in_dir, prune_dir};
 use super::{BackupError, BackupInfo, LocalBackups, UnixTime, archive};
 use crate::config::{ByteSize, StoragePrefix};
-use crate::host::space::{DATABASE_STEP, DiskUsage, FileSystem, Shares, allocated_bytes, drill_space};
+use crate::desired::space::{DATABASE_STEP, DiskUsage, FileSystem, Shares, drill_space};
+use crate::host::disk::measure::allocated_bytes;
 use crate::output::Output;
 
 /// A restore ends with a backup, and the archiver makes another one. Both happen within this time.

@@ -63,7 +63,7 @@ fn resolve(name: &str) -> Result<BTreeSet<IpAddr>, MeasureError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::addresses::own_addresses;
+    use crate::host::network::addresses::own_addresses;
 
     #[test]
     fn loopback_is_listed_and_localhost_resolves_to_it() {

@@ -11,8 +11,8 @@ use crate::checks::{self, change};
 use crate::command::CommandError;
 use crate::config::{HttpUrl, Profile, SkippedCheck, Spec};
 use crate::exit_code::Exit;
-use crate::host::arguments::{ConfigVersion, GlobalArguments};
-use crate::host::prepare::{WhenMissing, applied_configuration, configuration, lock_host};
+use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
+use crate::invocation::prepare::{WhenMissing, applied_configuration, configuration, lock_host};
 use crate::output::{Output, StepStatus};
 
 #[derive(Debug, Args)]

@@ -16,8 +16,8 @@ use super::evaluate::{LOW_LATENCY_SCHEDULERS, SLOW_GOVERNORS};
 use super::finding::{Finding, Verdict};
 use super::measure::Measurements;
 use crate::config::{CheckId, Spec};
-use crate::host::clock_sync::ClockSync;
-use crate::host::state_file;
+use crate::host::clock::sync::ClockSync;
+use crate::host::records::state_file;
 use crate::host::{HostError, Ownership, file_error, remove_if_present, replace_file};
 use crate::paths;
 
@@ -262,7 +262,7 @@ mod tests {
     use super::super::machine::TimeService;
     use super::*;
     use crate::config::Profile;
-    use crate::host::device::{LeafDevice, LeafKind, Scheduler};
+    use crate::host::disk::device::{LeafDevice, LeafKind, Scheduler};
 
     fn proposed_fixes(config: &str, change: impl FnOnce(&mut Measurements)) -> Vec<String> {
         let spec = crate::config::parse(config, Some(Profile::Prod)).expect("configuration");

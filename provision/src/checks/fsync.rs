@@ -59,7 +59,7 @@ pub(crate) fn probe_commits(path: &Path) -> std::io::Result<Vec<FsyncRound>> {
 }
 
 fn zero_filled(path: &Path, bytes: usize) -> std::io::Result<File> {
-    let dir = crate::host::space::existing_ancestor(path);
+    let dir = crate::host::disk::measure::existing_ancestor(path);
     let file = OpenOptions::new()
         .read(true)
         .write(true)

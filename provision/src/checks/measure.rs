@@ -22,12 +22,12 @@ use crate::client::peer_address;
 use crate::client::srv::{SrvError, SrvTarget, srv_targets};
 use crate::clock;
 use crate::config::{AbsolutePath, HttpUrl, Spec};
-use crate::host::addresses::own_addresses;
-use crate::host::clock_sync::{ClockSync, clock_sync};
-use crate::host::device::{PathStorage, inspect_data_disk, inspect_storage};
+use crate::desired::space::DiskUsage;
+use crate::host::clock::sync::{ClockSync, clock_sync};
+use crate::host::disk::device::{PathStorage, inspect_data_disk, inspect_storage};
+use crate::host::network::addresses::own_addresses;
 use crate::host::os_update::{kernel_fallback, reboot_reason};
 use crate::host::pending_data_device;
-use crate::host::space::DiskUsage;
 
 /// All measurements. An `Err` says why a value could not be measured.
 #[derive(Clone, Debug)]

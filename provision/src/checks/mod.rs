@@ -22,7 +22,7 @@ pub(crate) mod preflight;
 mod report;
 mod updates;
 
-pub(crate) use crate::host::clock_sync::{ClockSync, clock_offset, clock_sync};
+pub(crate) use crate::host::clock::sync::{ClockSync, clock_offset, clock_sync};
 pub(crate) use data::{DataState, data_state, database_size, divergence, has_data};
 pub(crate) use evaluate::{
     QUOTA_ADVISED_MAX, class_for_requests, evaluate, fitting_quota, is_quota_too_low, sufficient_quota,

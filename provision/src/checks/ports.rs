@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use crate::host::tcp_sockets::{self, TcpState};
+use crate::host::network::tcp_sockets::{self, TcpState};
 
 /// One port that the server will listen on.
 #[derive(Clone, Debug, PartialEq, Eq)]

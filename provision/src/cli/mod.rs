@@ -33,7 +33,7 @@ use crate::deploy::commands::{
     update_os as update_all_hosts,
 };
 use crate::exit_code::Exit;
-use crate::host::arguments::{ClusterCall, GlobalArguments, WithCluster};
+use crate::invocation::arguments::{ClusterCall, GlobalArguments, WithCluster};
 use crate::maintenance::commands::{defrag, lock, restart, update_os, upgrade};
 use crate::membership::commands::{join, remove, repair};
 use crate::output::{Output, print_clap_error};

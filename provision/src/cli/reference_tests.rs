@@ -5,8 +5,7 @@ use std::path::Path;
 
 use super::table::{COMMANDS, Changes, PlanExit, Properties};
 use crate::config::{self, CheckId};
-use crate::host::arguments::ConfigVersion;
-use crate::host::render;
+use crate::invocation::arguments::ConfigVersion;
 use crate::status::metrics::METRICS;
 
 #[test]
@@ -159,7 +158,7 @@ fn checks() -> String {
 }
 
 fn alerts() -> String {
-    let files = render::desired(
+    let files = crate::desired::desired(
         &config::parse("alerts.textfile_dir = '/var/lib/metrics'", None).expect("valid"),
         "",
     )

@@ -10,8 +10,9 @@ use super::table::{COMMANDS, Changes, PlanExit, Properties};
 use crate::command::{CommandError, ErrorKind, Hint, locks, shell_command};
 use crate::config::load::CONFIG_BYTES_MAX;
 use crate::exit_code::Exit;
-use crate::host::arguments::{ConfigVersion, GlobalArguments, is_run_by_unit};
-use crate::host::prepare::ignores_edits;
+use crate::host::systemd::is_run_by_unit;
+use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
+use crate::invocation::prepare::ignores_edits;
 use crate::output::Output;
 
 /// A parsed command line, with the properties of its command.

@@ -10,7 +10,7 @@ use super::rules::Invocation;
 use super::table::{COMMANDS, Changes, PlanExit, Properties};
 use crate::command::locks::Lock;
 use crate::exit_code::Exit;
-use crate::host::arguments::ConfigVersion;
+use crate::invocation::arguments::ConfigVersion;
 use crate::output::{Output, StepStatus};
 
 /// Every command without subcommands, hidden ones included, with the words that lead to it.

@@ -4,7 +4,7 @@
 
 use crate::command::locks::Lock::{self, Cluster, Deploy, Host, Maintenance};
 use crate::deploy::commands::all_hosts::Scope;
-use crate::host::arguments::ConfigVersion::{self, Applied, Edited};
+use crate::invocation::arguments::ConfigVersion::{self, Applied, Edited};
 use crate::remote::{LONG_LIMIT, SHORT_LIMIT};
 
 use Changes::{CallerFiles, Hosts, HostsAndCallerFiles, Nothing};

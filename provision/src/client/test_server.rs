@@ -41,7 +41,7 @@ pub(crate) fn path(path: &Path) -> config::AbsolutePath {
 /// The variables in the rendered environment file. A test server started with them has the same environment as on a
 /// real host.
 pub(crate) fn rendered_env(spec: &Spec) -> Vec<(String, String)> {
-    let desired = crate::host::render::desired(spec, "").expect("rendered");
+    let desired = crate::desired::desired(spec, "").expect("rendered");
     let file = desired
         .files
         .iter()

@@ -23,7 +23,7 @@ use crate::config::{
     RawSpec, SecretSource, Spec, Tls,
 };
 use crate::exit_code::Exit;
-use crate::host::state::Sha256Hex;
+use crate::host::records::state::Sha256Hex;
 
 /// The keys that are derived from `[[hosts]]`.
 pub(crate) const DERIVED_KEYS: [&str; 6] = [

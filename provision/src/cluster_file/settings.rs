@@ -6,7 +6,7 @@ use provision_base::config_layers;
 use toml::{Table, Value};
 
 use crate::config::{self, ConfigIssue, Spec};
-use crate::host::state::Sha256Hex;
+use crate::host::records::state::Sha256Hex;
 use crate::setup::plan::shown_value;
 
 /// The first line of a configuration that `deploy` wrote. The checksum of all following lines comes after it.

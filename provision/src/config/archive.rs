@@ -29,7 +29,7 @@ pub(crate) struct RawArchive {
 /// The log archive, beside the backups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Archive {
-    /// Whether the host has an archiver. `host::backup_place::is_archived` says whether that writes an archive.
+    /// Whether the host has an archiver. `host::disk::backup_place::is_archived` says whether that writes an archive.
     pub(crate) enabled: bool,
     /// Whether the operator has left `enabled` unset. Such an archive takes only the space that nothing else needs.
     pub(crate) is_default: bool,

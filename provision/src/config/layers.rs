@@ -126,7 +126,7 @@ mod tests {
             assert_eq!(spec.rolling_pause.as_duration().as_secs(), seconds);
         };
         let (pause, settle) = ("rolling.pause = '2s'", "defrag.settle = '5s'");
-        let generated = crate::host::render::init_config(Profile::Prod).expect("rendered");
+        let generated = crate::desired::render::init_config(Profile::Prod).expect("rendered");
         check(&generated, "", 36);
         check(&generated, pause, 2);
         check(&generated, settle, 5);

@@ -15,7 +15,7 @@ use crate::cluster_file::{ClusterFile, HostEntry};
 use crate::command::{CommandError, shell_command};
 use crate::config::{self, HttpUrl, Spec};
 use crate::deploy::earlier_releases;
-use crate::host::state::State;
+use crate::host::records::state::State;
 use crate::output::StepStatus;
 use crate::paths;
 use crate::remote::{Remote, Script};

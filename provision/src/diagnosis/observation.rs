@@ -18,7 +18,7 @@ use crate::client::net::NoResponse;
 use crate::client::{MemberHealth, MemberStatus, PeerMember, ReclaimRecord, WriteRefusal};
 use crate::command::Hint;
 use crate::config::{ByteSize, ClusterId, MemberId};
-use crate::host::data_origin::MissingFileSystem;
+use crate::host::disk::data_origin::MissingFileSystem;
 use crate::host::maintenance::{LastDefrag, RunHistory};
 use crate::host::systemd::UnitReport;
 use crate::membership::repair::LastRepair;

@@ -10,7 +10,7 @@ use crate::client::{MemberStatus, PeerMember, WriteRefusal};
 use crate::command::shell_command;
 use crate::config::{ByteSize, ClusterId, Host, MemberId};
 use crate::exit_code::Exit;
-use crate::host::data_origin::{Attachment, Location, MissingFileSystem};
+use crate::host::disk::data_origin::{Attachment, Location, MissingFileSystem};
 use crate::host::systemd::UnitReport;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];

@@ -13,7 +13,7 @@ use super::next_start::{self, Source};
 use super::{Dependents, EtcdServer, Inheritance, ownership, purge_guard, shared_unit, stand_in, unit_files};
 use crate::clock;
 use crate::command::{CommandError, ErrorKind, Hint};
-use crate::host::dependents::UnitGraph;
+use crate::host::systemd::dependents::UnitGraph;
 use crate::host::{EtcdProcess, HostError, Target, UnitAction, file_error, split_words, sync_parent, systemd};
 
 /// The static pod manifest that kubeadm writes for kubelet.

@@ -35,7 +35,7 @@ mod tmpfiles;
 mod unit_files;
 mod values;
 
-pub(crate) use crate::host::dependents::{Dependents, UnitGraph};
+pub(crate) use crate::host::systemd::dependents::{Dependents, UnitGraph};
 pub(crate) use config_management::{ConfigManager, detect_config_managers};
 pub(crate) use effective::{effective_settings, tool_message};
 pub(crate) use etcd::{RunningEtcd, Supervisor};

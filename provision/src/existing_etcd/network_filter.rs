@@ -9,8 +9,8 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use super::unit_files;
+use crate::host::network::tcp_sockets::{self, TcpState};
 use crate::host::systemd::{self, property};
-use crate::host::tcp_sockets::{self, TcpState};
 use crate::host::{Directive, HostError, file_error};
 use crate::paths::SERVER_UNIT;
 

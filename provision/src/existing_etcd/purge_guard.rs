@@ -10,7 +10,8 @@ use provision_base::subprocess::Subprocess;
 
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::Spec;
-use crate::host::{DirKind, HostError, Ownership, parent_dir, remove_if_present, replace_file, sync_parent};
+use crate::desired::DirKind;
+use crate::host::{HostError, Ownership, parent_dir, remove_if_present, replace_file, sync_parent};
 
 const PACKAGE_DIR: &str = "/var/lib/etcd";
 const PACKAGE_SCRIPTS: [&str; 2] = [

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Dependents, Supervisor};
 use crate::config::MemberId;
-use crate::host::state_file;
+use crate::host::records::state_file;
 use crate::host::{HostError, Ownership, SavedOwnership, file_error, remove_if_present, replace_file, sync_parent};
 use crate::paths;
 

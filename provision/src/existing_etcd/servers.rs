@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::config::Spec;
-use crate::host::tcp_sockets::{self, TcpState};
+use crate::host::network::tcp_sockets::{self, TcpState};
 use crate::host::{HostError, file_error};
 
 /// The database, relative to the data directory.

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::command::{Failure, Hint};
 use crate::config::Stage;
-use crate::host::render::jobs::PERSISTENT_TIMERS;
-use crate::host::render::{Access, DesiredState};
-use crate::host::running_settings::RunningSettings;
-use crate::host::state::{State, StateError};
+use crate::desired::jobs::PERSISTENT_TIMERS;
+use crate::desired::{Access, DesiredState};
+use crate::host::records::state::{State, StateError};
+use crate::host::server::running_settings::RunningSettings;
 use crate::host::{Entry, FileAttributes, Host, HostError, ServiceIds, Target, UnitFacts, systemd};
 use crate::paths;
 

@@ -4,10 +4,10 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::running_settings::RunningSettings;
+use super::server::running_settings::RunningSettings;
 use super::{Entry, FileAttributes, Host, HostError, IssueCertificates, ServiceIds, Target, UnitAction, UnitFacts};
 use crate::client::MemberAddress;
-use crate::host::render::{Access, Account};
+use crate::desired::{Access, Account};
 
 const SERVICE: ServiceIds = ServiceIds { user: 990, group: 991 };
 

@@ -1,80 +1,50 @@
-//! The target, which is the host or directory tree being provisioned. This module defines how to query the target, and
-//! the only ways to change it.
+//! What the target has. The target is the host or directory tree being provisioned. This module defines how to query it,
+//! and the only ways to change it. [`facts`] gathers the part that a plan compares with the desired state.
 //!
 //! [`Host`] has two implementations: [`RealHost`] (a live machine, or a directory tree) and a fake for tests. Every
 //! change is one call, so that a test can simulate a power failure between any two changes.
 
-mod account;
-pub(crate) mod addresses;
-pub(crate) mod arguments;
-pub(crate) mod backup_place;
-mod binaries;
-pub(crate) mod clock_doubt;
-pub(crate) mod clock_sync;
-mod credentials;
-mod data_disk;
-mod data_move;
-pub(crate) mod data_origin;
-pub(crate) mod dependents;
-pub(crate) mod device;
-mod drop_ins;
+pub(crate) mod clock;
+pub(crate) mod disk;
 pub(crate) mod facts;
 #[cfg(test)]
 pub(crate) mod fake;
-pub(crate) mod instance_disk;
-pub(crate) mod journal;
-pub(crate) mod lock;
+pub(crate) mod files;
 pub(crate) mod maintenance;
-mod member_dirs;
-pub(crate) mod mount;
+pub(crate) mod network;
 pub(crate) mod os_update;
-mod own_entries;
-mod partition;
-pub(crate) mod prepare;
-pub(crate) mod read_only_usr;
 mod real;
-pub(crate) mod render;
-mod replace;
-pub(crate) mod running_settings;
-mod secret;
-pub(crate) mod server_tool;
-pub(crate) mod set_aside;
-mod signals;
-pub(crate) mod space;
-pub(crate) mod state;
-pub(crate) mod state_file;
+pub(crate) mod records;
+pub(crate) mod server;
 pub(crate) mod systemd;
-pub(crate) mod tcp_sockets;
-mod tree;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub(crate) use account::{service_can_access, service_can_read};
-pub(crate) use binaries::{PreviousServer, ServerBinary, remove_binaries_except};
-pub(crate) use credentials::Credentials;
-pub(crate) use data_disk::{
+pub(crate) use disk::data_disk::{
     DiskStep, attach_data_disk, can_format_data_disk, check_data_disk, disk_steps, grow_data_disk,
     is_data_disk_unmounted, pending_data_device,
 };
-pub(crate) use drop_ins::{
-    Directive, DropInSetting, parse_directives, server_drop_ins, split_words, unit_drop_ins, unreadable_drop_ins,
-};
-pub(crate) use member_dirs::MemberDirs;
-pub(crate) use own_entries::{DirContent, DirKind};
+pub(crate) use files::account::{service_can_access, service_can_read};
+pub(crate) use files::credentials::Credentials;
+pub(crate) use files::own_entries::DirContent;
+pub(crate) use files::replace::{Ownership, parent_dir, remove_if_present, replace_file, sync_parent};
+pub(crate) use files::secret::read_secret;
+pub(crate) use files::set_aside::{is_set_aside, set_aside};
+pub(crate) use files::tree::{SavedOwnership, chown_like, chown_tree, copy_tree, exchange, tree_bytes};
 pub(crate) use real::RealHost;
-pub(crate) use replace::{Ownership, parent_dir, remove_if_present, replace_file, sync_parent};
-pub(crate) use secret::read_secret;
+pub(crate) use server::binaries::{PreviousServer, ServerBinary, remove_binaries_except};
+pub(crate) use server::member_dirs::MemberDirs;
 #[cfg(test)]
-pub(crate) use server_tool::tests::built as server_tool_built;
-pub(crate) use server_tool::{
+pub(crate) use server::server_tool::tests::built as server_tool_built;
+pub(crate) use server::server_tool::{
     CheckSummary, EffectiveSettings, EtcdProcess, HistoryQuery, LogSources, ReplaySummary, RestoreOptions, ServerTool,
     ToolError,
 };
-pub(crate) use set_aside::{is_set_aside, set_aside};
-pub(crate) use signals::{catch_termination, ignore_hangup};
+pub(crate) use systemd::drop_ins::{
+    Directive, DropInSetting, parse_directives, server_drop_ins, split_words, unit_drop_ins, unreadable_drop_ins,
+};
 pub(crate) use systemd::{main_pid, server_damage, unit_state};
-pub(crate) use tree::{SavedOwnership, chown_like, chown_tree, copy_tree, exchange, tree_bytes};
 
 use provision_base::builder;
 use provision_base::package_manager::PackageManager;
@@ -83,7 +53,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::client::MemberAddress;
 use crate::command::{CommandError, ErrorKind, Failure, Hint, shell_command};
-use crate::host::render::Access;
+use crate::desired::Access;
 
 provision_base::command_results! {
     maintenance::report::MaintenanceDeferred => ["backup create", "backup drill", "backup prune", "backup verify"],

@@ -5,14 +5,14 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::replace::{self, Ownership};
+use super::files::replace::{self, Ownership};
 use super::{
     Entry, FileAttributes, Host, HostError, IssueCertificates, ServiceIds, Target, UnitAction, UnitFacts, file_error,
     systemd,
 };
 use crate::client::{self, MemberAddress, ProbeResult};
 use crate::clock;
-use crate::host::render::{Access, Account};
+use crate::desired::{Access, Account};
 use crate::output::Output;
 use crate::paths::{self, SERVER_UNIT};
 
@@ -287,7 +287,7 @@ impl Host for RealHost {
     }
 
     fn reload_server(&mut self) -> Result<(), HostError> {
-        super::running_settings::reload(self)
+        super::server::running_settings::reload(self)
     }
 
     fn set_kernel_settings(&mut self, sysctl_file: &str) -> Result<(), HostError> {

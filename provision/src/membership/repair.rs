@@ -13,7 +13,7 @@ use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{MemberId, quorum};
 use crate::host::HostError;
 use crate::host::maintenance::runs::write_history;
-use crate::host::state_file;
+use crate::host::records::state_file;
 use crate::paths;
 
 /// Damage that comes back this soon is in the hardware, and each repair leaves a copy of the data.

@@ -16,7 +16,7 @@ use super::{LeafCertificate, PkiError, TrustedCas, cert_dir, verify_key_pair};
 use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, TlsFiles, parallel_map};
 use crate::command::{CommandError, Failure, Hint, shell_command};
 use crate::config::{API_SERVER_CLIENT, HttpUrl, LeafRole};
-use crate::host::state_file;
+use crate::host::records::state_file;
 use crate::host::{Ownership, file_error, parent_dir, replace_file};
 
 const SETTINGS_FILE: &str = "holdfast-client.json";

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CertDir, PkiError, RevokedUsers};
 use crate::clock;
-use crate::host::state_file;
+use crate::host::records::state_file;
 
 pub(crate) const APPLICATIONS_FILE: &str = "applications.json";
 

@@ -14,7 +14,7 @@ use time::{Duration, OffsetDateTime};
 use super::CertificateError;
 use super::{LeafCertificate, PkiError};
 use crate::config::{LeafRole, TimeSpan};
-use crate::host::clock_doubt::{ClockReading, TIME_ZONE_ERROR};
+use crate::host::clock::doubt::{ClockReading, TIME_ZONE_ERROR};
 
 const PEM_CERTIFICATE_HEADER: &str = "-----BEGIN CERTIFICATE-----";
 /// Validity of a CA certificate.

@@ -17,7 +17,8 @@ use toml::Table;
 use super::{CertDir, PkiError, cert_dir};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Cluster, Spec, TlsMode};
-use crate::host::{Ownership, file_error, remove_if_present, replace_file, state_file};
+use crate::host::records::state_file;
+use crate::host::{Ownership, file_error, remove_if_present, replace_file};
 use crate::paths;
 
 const KEY_FILE: &str = "ca.key";

@@ -13,7 +13,9 @@ use super::authority::PrivateKey;
 use super::{CertificateAuthority, LeafCertificate, PkiError, TrustedCas, verify_key_pair};
 use crate::command::{CommandError, Hint};
 use crate::config::{LeafRole, Tls};
-use crate::host::{DirKind, Ownership, file_error, lock, remove_if_present, replace_file, sync_parent};
+use crate::desired::DirKind;
+use crate::host::files::lock;
+use crate::host::{Ownership, file_error, remove_if_present, replace_file, sync_parent};
 use crate::{clock, paths};
 
 /// Size limit of a file in the directory; a bundle of two CAs or a certificate chain has a few KiB.

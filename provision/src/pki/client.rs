@@ -28,7 +28,7 @@ use crate::client::TlsFiles;
 use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{AdvertisedUrl, Host, HttpUrl, LeafRole, Spec, TlsMode};
-use crate::host::state_file;
+use crate::host::records::state_file;
 use crate::host::{Ownership, replace_file};
 
 /// The connection timeout. A host that is up accepts a connection within this time.

@@ -2,7 +2,7 @@
 
 use super::{CertDir, PkiError};
 use crate::config::{LeafRole, Tls};
-use crate::host::clock_doubt::{CLOCK_RECORD, ClockReading, ClockRecord, TIME_ZONE_ERROR};
+use crate::host::clock::doubt::{CLOCK_RECORD, ClockReading, ClockRecord, TIME_ZONE_ERROR};
 
 /// Judges the time `now` by the record in `dir`.
 pub(crate) fn read_clock(dir: &CertDir, tls: &Tls, now: u64) -> ClockReading {

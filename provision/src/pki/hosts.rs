@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CertDir, LeafCertificate, PkiError, cert_dir};
 use crate::config::HttpUrl;
-use crate::host::state_file;
+use crate::host::records::state_file;
 
 /// Number of certificates to remember for each host: if the response to a renewal is lost, the host still uses its
 /// previous certificate.

@@ -9,7 +9,7 @@ use super::client::can_renew;
 use super::{CaCopy, CertDir};
 use crate::command::guard::{Consent, Loss};
 use crate::config::{Cluster, Spec, TlsMode};
-use crate::host::render::PKI_UNIT;
+use crate::desired::PKI_UNIT;
 use crate::paths;
 
 /// The newest CA that the cluster had at the time of a backup.

@@ -45,7 +45,7 @@ mod signing;
 mod status;
 mod token;
 
-pub(crate) use crate::host::clock_doubt::ClockReading;
+pub(crate) use crate::host::clock::doubt::ClockReading;
 pub(crate) use application_dir::{ApplicationDir, ApplicationSettings, client_env};
 pub(crate) use applications::{APPLICATIONS_FILE, Applications};
 pub(crate) use authority::{CertificateAuthority, CertificateSpec};

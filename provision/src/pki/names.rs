@@ -1,7 +1,7 @@
 //! The names and addresses that a certificate must contain, derived from the configuration.
 
 use crate::config::{AdvertisedUrl, HttpUrl, LeafRole, Spec};
-use crate::host::render::PEER_COMMON_NAME;
+use crate::desired::render::PEER_COMMON_NAME;
 
 /// The common name of the client certificate, and thus the user name of this host's tools if authentication is enabled.
 /// It is `root` because maintenance needs all permissions.

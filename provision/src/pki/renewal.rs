@@ -14,8 +14,8 @@ use super::{
 };
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Cluster, HttpUrl, LeafRole, Spec, Tls, is_certificate_name};
-use crate::host::addresses::network_addresses;
-use crate::host::clock_doubt::{ClockReading, TIME_ZONE_ERROR};
+use crate::host::clock::doubt::{ClockReading, TIME_ZONE_ERROR};
+use crate::host::network::addresses::network_addresses;
 
 /// Why a certificate is created.
 #[derive(Clone, Debug, PartialEq, Eq)]

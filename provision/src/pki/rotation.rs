@@ -19,7 +19,8 @@ use super::{
 use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, PeerMember, reach_member};
 use crate::command::CommandError;
 use crate::config::{HttpUrl, LeafRole, Spec, TimeSpan};
-use crate::host::{remove_if_present, state_file};
+use crate::host::records::state_file;
+use crate::host::remove_if_present;
 
 /// Validity of a certificate that is only used to test a member. Its key is never stored. Members would report a short
 /// one as about to expire.

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use super::rotation::ROTATION_FILES;
 use super::{CertDir, CertificateAuthority, PkiError, Rotation, RotationPhase, TrustedCas, cert_dir};
 use crate::command::CommandError;
-use crate::host::{remove_if_present, state_file};
+use crate::host::records::state_file;
+use crate::host::remove_if_present;
 
 /// How far a host has come in the succession of the cluster's CAs. It has no secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

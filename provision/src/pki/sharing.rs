@@ -17,7 +17,7 @@ use super::{CaStage, CertDir, LeafCertificate, PkiError, Rotation, SharedAuthori
 use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, MemberError, parallel_map};
 use crate::command::{CommandError, Failure};
 use crate::config::{HttpUrl, Spec};
-use crate::host::render::PEER_COMMON_NAME;
+use crate::desired::render::PEER_COMMON_NAME;
 
 /// The response of a signer.
 #[derive(Debug, Serialize, Deserialize)]

@@ -19,7 +19,7 @@ use crate::client::{MemberAddress, MemberClient};
 use crate::clock;
 use crate::command::CommandError;
 use crate::config::{Cluster, LeafRole, Spec, TimeSpan, is_certificate_name};
-use crate::host::render::PEER_COMMON_NAME;
+use crate::desired::render::PEER_COMMON_NAME;
 
 /// Limit of names in one certificate.
 const NAMES_MAX: usize = 64;

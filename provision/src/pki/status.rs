@@ -12,7 +12,7 @@ use super::{
 use crate::clock;
 use crate::command::{CommandError, Failure, Hint};
 use crate::config::{AdvertisedUrl, Cluster, HttpUrl, LeafRole, Spec, TlsMode};
-use crate::host::addresses::primary_address;
+use crate::host::network::addresses::primary_address;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CertificateStatus {

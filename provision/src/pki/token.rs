@@ -15,7 +15,7 @@ use super::authority::random_bytes;
 use super::{CertDir, PkiError, cert_dir};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::is_certificate_name;
-use crate::host::state_file;
+use crate::host::records::state_file;
 
 const TOKEN_PREFIX: &str = "NT1";
 /// The maximum number of valid tokens. A larger number is probably a mistake.

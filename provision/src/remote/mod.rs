@@ -30,9 +30,10 @@ use crate::backup::hash_file;
 use crate::cluster_file::HostEntry;
 use crate::command::{CommandError, Hint, ShellCommand, shell_command};
 use crate::exit_code::Exit;
-use crate::host::arguments::{APPLIED_VARIABLE, STAGED_VARIABLE};
-use crate::host::state::Sha256Hex;
-use crate::host::state_file;
+use crate::host::records::state::Sha256Hex;
+use crate::host::records::state_file;
+use crate::host::systemd::APPLIED_VARIABLE;
+use crate::invocation::arguments::STAGED_VARIABLE;
 use crate::output::PROGRESS_VARIABLE;
 
 /// The time limit for a script that does little work, or installs the package.

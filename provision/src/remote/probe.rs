@@ -196,7 +196,7 @@ impl Machine {
 mod tests {
     use super::Format::{Deb, Tarball};
     use super::*;
-    use crate::host::state::Sha256Hex;
+    use crate::host::records::state::Sha256Hex;
 
     /// The run has each of the `formats` for both architectures. `expected` is a part of the decision or of the error.
     #[track_caller]

@@ -6,7 +6,7 @@ use super::Format;
 use super::ssh::{Call, Input};
 use crate::backup::first_backup;
 use crate::config::LeafRole;
-use crate::host::state::Sha256Hex;
+use crate::host::records::state::Sha256Hex;
 use crate::paths;
 
 /// The text of a script that uses the record of an installed tarball.

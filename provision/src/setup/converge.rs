@@ -8,9 +8,9 @@ use crate::checks::preflight;
 use crate::client::MemberStatus;
 use crate::command::{CommandError, guard};
 use crate::exit_code::Exit;
-use crate::host::arguments::{ConfigVersion, GlobalArguments};
-use crate::host::lock::FileLock;
-use crate::host::prepare::{PreparedTarget, lock_host};
+use crate::host::files::lock::FileLock;
+use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
+use crate::invocation::prepare::{PreparedTarget, lock_host};
 use crate::output::Output;
 use crate::pki;
 

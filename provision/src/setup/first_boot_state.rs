@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::command::CommandError;
 use crate::host::facts::{recorded_state, write_state};
-use crate::host::state::Sha256Hex;
+use crate::host::records::state::Sha256Hex;
 use crate::host::systemd;
 use crate::host::{HostError, Ownership, RealHost, file_error, remove_if_present, replace_file};
 use crate::paths;

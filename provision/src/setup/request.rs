@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::plan::Goal;
 use crate::command::guard::Consent;
 use crate::command::{ShellCommand, shell_command};
-use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::WhenMissing;
+use crate::invocation::arguments::GlobalArguments;
+use crate::invocation::prepare::WhenMissing;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Request {

@@ -6,7 +6,7 @@ use super::converge::Outcome;
 use super::plan::Plan;
 use crate::applications::single_host;
 use crate::client::{self, MemberAddress};
-use crate::host::space::DiskUsage;
+use crate::desired::space::DiskUsage;
 use crate::output::Output;
 use crate::setup::results::ServingMember;
 use crate::{config, paths};

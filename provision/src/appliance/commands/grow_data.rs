@@ -4,9 +4,9 @@ use serde_json::json;
 
 use crate::command::CommandError;
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
 use crate::host::grow_data_disk;
-use crate::host::prepare::{WhenMissing, configuration};
+use crate::invocation::arguments::GlobalArguments;
+use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::output::{Output, StepStatus};
 
 pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {

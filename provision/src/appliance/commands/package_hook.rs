@@ -16,13 +16,13 @@ use crate::command::{CommandError, shell_command};
 use crate::config::Spec;
 use crate::existing_etcd::{AdoptionRecord, EtcdServer, purge_guard};
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
 use crate::host::facts::recorded_state;
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
-use crate::host::prepare::{Configuration, WhenMissing, configuration, lock_host};
 use crate::host::{
     HostError, PreviousServer, RealHost, ServerBinary, ServerTool, remove_binaries_except, remove_if_present, systemd,
 };
+use crate::invocation::arguments::GlobalArguments;
+use crate::invocation::prepare::{Configuration, WhenMissing, configuration, lock_host};
 use crate::maintenance::hard_quota;
 use crate::output::Output;
 use crate::paths::{self, SERVER_UNIT};

@@ -6,8 +6,8 @@ use super::console::announce;
 use crate::clock;
 use crate::command::{CommandError, Failure, Hint, shell_command};
 use crate::config::{Cluster, Spec, TlsMode};
-use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::lock_host;
+use crate::invocation::arguments::GlobalArguments;
+use crate::invocation::prepare::lock_host;
 use crate::output::Output;
 use crate::pki::{self, CertDir, JoinTarget, PkiError};
 

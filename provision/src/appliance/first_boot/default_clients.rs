@@ -9,8 +9,8 @@ use std::path::Path;
 
 use crate::command::CommandError;
 use crate::config::{Cluster, HttpUrl, Spec, TlsMode};
-use crate::host::prepare::Configuration;
 use crate::host::{HostError, Ownership, file_error, remove_if_present, replace_file};
+use crate::invocation::prepare::Configuration;
 use crate::paths::CONFIG_FILE;
 use crate::pki::CaCopy;
 use crate::setup::first_boot_state::write;

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::host::prepare::Configuration;
+use crate::invocation::prepare::Configuration;
 use crate::output::{Output, StepStatus};
 use crate::paths::IMAGE_LAYERS;
 use crate::setup::plan::shown_value;

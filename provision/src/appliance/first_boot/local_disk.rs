@@ -1,7 +1,8 @@
 //! Makes a local disk of a cloud instance the data disk: `node.use_local_disk`.
 
 use crate::config::{Cluster, Spec};
-use crate::host::{HostError, instance_disk};
+use crate::host::HostError;
+use crate::host::disk::instance_disk;
 use crate::output::Output;
 use crate::setup::first_boot_state::write;
 

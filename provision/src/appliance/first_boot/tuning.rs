@@ -6,9 +6,9 @@ use super::{default_clients, earlier_store};
 use crate::checks::preflight::{FixMode, run_fixes};
 use crate::command::{CommandError, Failure};
 use crate::config::{ByteSize, Cluster};
-use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::{Configuration, WhenMissing, configuration, lock_host};
 use crate::host::{Host, HostError, RealHost, attach_data_disk, remove_if_present};
+use crate::invocation::arguments::GlobalArguments;
+use crate::invocation::prepare::{Configuration, WhenMissing, configuration, lock_host};
 use crate::output::Output;
 use crate::setup::first_boot_state::write;
 use crate::{checks, paths};
@@ -99,7 +99,7 @@ fn quota_layer(quota: ByteSize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::arguments::ConfigVersion;
+    use crate::invocation::arguments::ConfigVersion;
 
     /// The configuration of a host with these files.
     fn configuration_of(files: &[(&str, &str)]) -> Configuration {

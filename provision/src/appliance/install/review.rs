@@ -15,8 +15,8 @@ use crate::cluster_file::listeners::{KEYS_OF_CLUSTER_FILE, is_default_of_cluster
 use crate::command::CommandError;
 use crate::config::{AdvertisedUrl, CheckId, Cluster, HttpUrl, Profile, Spec, StartMode, exposure, protection};
 use crate::exit_code::Exit;
-use crate::host::arguments::{ConfigVersion, GlobalArguments};
-use crate::host::prepare::{Configuration, PreparedTarget, WhenMissing, configuration, prepare};
+use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
+use crate::invocation::prepare::{Configuration, PreparedTarget, WhenMissing, configuration, prepare};
 use crate::output::{Output, StepStatus};
 use crate::setup::confirm::show_warnings;
 use crate::setup::observe::server_check;

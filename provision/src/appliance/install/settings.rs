@@ -12,10 +12,11 @@ use toml::{Table, Value};
 
 use crate::command::CommandError;
 use crate::config::{BAKED_LAYER_HEADER, Layer, is_baked_layer};
-use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::{Configuration, image_layers, layered_above};
-use crate::host::render::{RenderError, commented_out_config};
+use crate::desired::RenderError;
+use crate::desired::render::commented_out_config;
 use crate::host::{HostError, file_error, remove_if_present};
+use crate::invocation::arguments::GlobalArguments;
+use crate::invocation::prepare::{Configuration, image_layers, layered_above};
 use crate::paths::{BAKED_CONFIG, CONFIG_FILE, IMAGE_LAYERS};
 use crate::setup::first_boot_state::write;
 
@@ -148,7 +149,7 @@ fn host_file(all: &Table, layer_path: &str) -> Result<String, RenderError> {
 mod tests {
     use super::*;
     use crate::config::{Spec, parse, parse_layers};
-    use crate::host::arguments::ConfigVersion;
+    use crate::invocation::arguments::ConfigVersion;
 
     fn layer(name: &str, text: &str) -> Layer {
         Layer {
@@ -170,7 +171,7 @@ mod tests {
 
     fn configurations() -> impl Iterator<Item = String> {
         let golden = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden")).expect("the cases");
-        let spelled_out = crate::host::render::init_config(crate::config::Profile::Dev).expect("rendered");
+        let spelled_out = crate::desired::render::init_config(crate::config::Profile::Dev).expect("rendered");
         let with_clients = "[[clients]]\nname = 'web'\nwrite = [\"/web\\n/\"]\n";
         golden
             .map(|case| std::fs::read_to_string(case.expect("a case").path().join("config.toml")).expect("a file"))

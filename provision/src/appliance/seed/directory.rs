@@ -15,7 +15,9 @@ use super::user_data::{Secrets, SeededHost, check_hosts, render_all};
 use crate::cluster_file::HostEntry;
 use crate::command::{CommandError, ErrorKind, Hint, rerun, shell_command};
 use crate::config::MemberName;
-use crate::host::{HostError, Ownership, file_error, lock, remove_if_present, replace_file, state_file};
+use crate::host::files::lock;
+use crate::host::records::state_file;
+use crate::host::{HostError, Ownership, file_error, remove_if_present, replace_file};
 
 const RECORD_FILE: &str = "seeds.json";
 const SCRATCH_DIR: &str = ".provision-disk";

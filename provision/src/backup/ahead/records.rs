@@ -22,7 +22,8 @@ use crate::backup::retention::Protection;
 use crate::backup::store::Store;
 use crate::clock;
 use crate::config::{Backup, IncarnationId, Remote, StoragePrefix};
-use crate::host::{Ownership, chown_like, file_error, parent_dir, replace_file, state_file, sync_parent};
+use crate::host::records::state_file;
+use crate::host::{Ownership, chown_like, file_error, parent_dir, replace_file, sync_parent};
 
 const DIRECTORY: &str = "ahead";
 const DECISION_PREFIX: &str = "kept-";

@@ -3,7 +3,7 @@
 //! The archive leaves free what a replay needs, which is more than the next backup does. Of the rest
 //! it takes half: a recovery copies the segments that it replays, and other programs need space too.
 
-use crate::host::space::DATABASE_STEP;
+use crate::desired::space::DATABASE_STEP;
 
 /// A new base backup must make room for this much of the log, and for an eighth of the database. That bounds the bytes
 /// that such backups write.

@@ -8,7 +8,8 @@ use super::super::{Author, BackupError};
 use crate::client::{LogPosition, MemberAddress, MemberClient};
 use crate::config::{Cluster, Spec, StoragePrefix};
 use crate::host::maintenance::runs::write_state_file;
-use crate::host::{remove_if_present, state_file};
+use crate::host::records::state_file;
+use crate::host::remove_if_present;
 
 /// The file that lists this host's incarnations, in the maintenance state directory.
 const INCARNATIONS_FILE: &str = "incarnations.json";

@@ -31,7 +31,8 @@ use super::{
     BackupError, BackupInfo, BackupMeta, BackupName, RemoteBackupInfo, RemoteBackups, TimeRange, UnixTime, numbers,
 };
 use crate::config::{Backup, StoragePrefix};
-use crate::host::device::may_be_shared;
+use crate::host::disk::device::may_be_shared;
+use crate::host::records::state_file;
 use crate::progress::ProgressLine;
 
 /// Where backups and log are stored: a directory, and optionally a bucket.
@@ -69,7 +70,7 @@ impl<'a> BackupRepository<'a> {
             settings,
             directory,
             remote: remote.map(|remote| RemoteBackups::open(remote, bar)).transpose()?,
-            local: if crate::host::state_file::may_exist(directory) {
+            local: if state_file::may_exist(directory) {
                 super::list(directory)?
             } else {
                 Vec::new()

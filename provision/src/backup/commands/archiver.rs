@@ -25,14 +25,14 @@ use crate::backup::default_archive::DatabasePeak;
 use crate::backup::locations::BackupDirArguments;
 use crate::backup::{self, BackupError, LocalBackups, LogIndex, catalog};
 use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError};
-use crate::command::{CommandError, Failure};
+use crate::command::{CommandError, Failure, signals};
 use crate::config::StoragePrefix;
 use crate::exit_code::Exit;
-use crate::host::arguments::{GlobalArguments, TestPaths};
-use crate::host::backup_place::is_archived;
+use crate::host::disk::backup_place::is_archived;
 use crate::host::maintenance;
 use crate::host::maintenance::ArchiveState;
-use crate::host::prepare::{Configuration, WhenMissing, configuration};
+use crate::invocation::arguments::{GlobalArguments, TestPaths};
+use crate::invocation::prepare::{Configuration, WhenMissing, configuration};
 use crate::output::{Output, StepStatus};
 use crate::{clock, host, paths};
 
@@ -109,7 +109,7 @@ pub(crate) fn run(
         configuration,
         arguments,
         output,
-        is_stopping: host::catch_termination(STOP_TIMEOUT).map_err(host::file_error("handle", "signals"))?,
+        is_stopping: signals::catch_termination(STOP_TIMEOUT).map_err(host::file_error("handle", "signals"))?,
         state: recorded.ok().flatten().unwrap_or_default(),
         failing: None,
         backup_failed: None,

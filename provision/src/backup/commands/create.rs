@@ -24,12 +24,12 @@ use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Failure};
 use crate::config::{ByteSize, HttpUrl, Remote, Spec};
 use crate::exit_code::Exit;
-use crate::host::arguments::{GlobalArguments, TestPaths};
-use crate::host::data_origin;
+use crate::host::disk::data_origin;
 use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance, wait_for_maintenance_lock};
 use crate::host::maintenance::report::{deferred, record_run};
-use crate::host::prepare::{Configuration, WhenMissing, configuration};
 use crate::host::{chown_like, file_error};
+use crate::invocation::arguments::{GlobalArguments, TestPaths};
+use crate::invocation::prepare::{Configuration, WhenMissing, configuration};
 use crate::output::{Output, StepStatus};
 use crate::{paths, pki};
 

@@ -15,12 +15,12 @@ use crate::client::MemberAddress;
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Failure};
 use crate::config::{ByteSize, Remote, Spec};
+use crate::desired::space::with_drill_log;
 use crate::exit_code::Exit;
-use crate::host::arguments::TestPaths;
-use crate::host::backup_place::is_archived;
+use crate::host::disk::backup_place::is_archived;
 use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance};
 use crate::host::maintenance::report::deferred;
-use crate::host::space::with_drill_log;
+use crate::invocation::arguments::TestPaths;
 use crate::output::{Output, StepStatus};
 use crate::paths;
 

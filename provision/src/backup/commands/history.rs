@@ -17,8 +17,8 @@ use crate::command::{CommandError, Hint, shell_command};
 use crate::config::Spec;
 use crate::exit_code::Exit;
 use crate::host::HistoryQuery;
-use crate::host::arguments::TestPaths;
 use crate::host::maintenance::lock::lock_maintenance_or_fail;
+use crate::invocation::arguments::TestPaths;
 use crate::output::Output;
 
 #[derive(Debug, Args)]

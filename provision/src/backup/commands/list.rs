@@ -15,8 +15,8 @@ use crate::backup::{self, BackupInfo, RemoteBackupInfo, RemoteBackups};
 use crate::command::{CommandError, ErrorKind};
 use crate::config::{ByteSize, Spec, StoragePrefix};
 use crate::exit_code::Exit;
-use crate::host::arguments::{ClusterArgument, ClusterCall, TestPaths};
-use crate::host::backup_place::is_archived;
+use crate::host::disk::backup_place::is_archived;
+use crate::invocation::arguments::{ClusterArgument, ClusterCall, TestPaths};
 use crate::output::{Output, StepStatus};
 
 #[derive(Debug, Args)]

@@ -19,8 +19,8 @@ use clap::Subcommand;
 
 use crate::command::CommandError;
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::{WhenMissing, configuration};
+use crate::invocation::arguments::GlobalArguments;
+use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::output::Output;
 
 #[derive(Debug, Subcommand)]

@@ -18,10 +18,11 @@ use crate::backup::{BackupError, BackupInfo, BackupMeta, LocalBackups, RemoteBac
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Spec, StoragePrefix};
 use crate::exit_code::Exit;
-use crate::host::arguments::TestPaths;
+use crate::host::maintenance;
 use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance};
 use crate::host::maintenance::report::deferred;
-use crate::host::{maintenance, state_file};
+use crate::host::records::state_file;
+use crate::invocation::arguments::TestPaths;
 use crate::output::{Output, StepStatus};
 use crate::paths;
 

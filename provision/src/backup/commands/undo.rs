@@ -12,8 +12,8 @@ use crate::clock::Deadline;
 use crate::command::CommandError;
 use crate::config::{Spec, StoragePrefix};
 use crate::exit_code::Exit;
-use crate::host::arguments::TestPaths;
 use crate::host::maintenance::lock::lock_maintenance_or_fail;
+use crate::invocation::arguments::TestPaths;
 use crate::output::Output;
 
 #[derive(Debug, Args)]

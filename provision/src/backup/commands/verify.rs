@@ -13,9 +13,9 @@ use crate::clock::Deadline;
 use crate::command::{CommandError, Failure, Hint, shell_command};
 use crate::config::{ByteSize, Spec};
 use crate::exit_code::Exit;
-use crate::host::arguments::TestPaths;
 use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance};
 use crate::host::maintenance::report::deferred;
+use crate::invocation::arguments::TestPaths;
 use crate::output::{Output, StepStatus};
 
 #[derive(Debug, Args)]

@@ -13,7 +13,8 @@ use crate::backup::{BackupError, BackupMeta, MemberDirs, ScratchDir, check_free_
 use crate::clock::Deadline;
 use crate::command::{CommandError, ErrorKind, Failure};
 use crate::config::{ByteSize, ClusterId, StoragePrefix};
-use crate::host::server_tool::{ExportSummary, ExportWith};
+use crate::host::records::state_file;
+use crate::host::server::server_tool::{ExportSummary, ExportWith};
 use crate::host::{LogSources, file_error, server_damage, tree_bytes};
 
 const PHASE: &str = "compare";
@@ -77,7 +78,7 @@ impl<'a> HostReader<'a> {
             });
         }
 
-        if !crate::host::state_file::may_exist(&self.member.data_dir().join("member")) {
+        if !state_file::may_exist(&self.member.data_dir().join("member")) {
             return;
         }
         if let Some(damage) = self.member.has_service().then(server_damage).flatten() {

@@ -19,8 +19,8 @@ use crate::backup::confirmation::Reference;
 use crate::client::{KeyHash, MemberClient, PeerMember};
 use crate::clock::{self, Deadline};
 use crate::config::{IncarnationId, StoragePrefix};
-use crate::host::space::FileSystem;
-use crate::host::state::Sha256Hex;
+use crate::desired::space::FileSystem;
+use crate::host::records::state::Sha256Hex;
 use crate::host::{ServerTool, chown_like, file_error, sync_parent};
 use crate::progress::ProgressLine;
 

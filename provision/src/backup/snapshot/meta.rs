@@ -9,7 +9,7 @@ use crate::backup::machine::Machine;
 use crate::backup::{Author, LogIndex, UnixTime};
 use crate::client::KeyHash;
 use crate::config::{ByteSize, ClusterId, IncarnationId, MemberId, StoragePrefix};
-use crate::host::state::Sha256Hex;
+use crate::host::records::state::Sha256Hex;
 
 /// The format version of `meta.json`. It is increased when a key changes its meaning.
 pub(super) const META_SCHEMA: u32 = 1;

@@ -23,7 +23,7 @@ use crate::backup::confirmation::Reference;
 use crate::client::{KeyHash, MemberAddress, MemberClient};
 use crate::clock::Deadline;
 use crate::config::{MemberId, Retention};
-use crate::host::clock_doubt::ClockReading;
+use crate::host::clock::doubt::ClockReading;
 use crate::host::server_tool_built as built;
 
 const TIMEOUT: Duration = Duration::from_secs(20);

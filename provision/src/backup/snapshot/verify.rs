@@ -11,7 +11,7 @@ use super::meta::BackupMeta;
 use super::{CONFIG, DAMAGED, META, SNAPSHOT, SUMS, write_private};
 use crate::client::KeyHash;
 use crate::clock::Deadline;
-use crate::host::state::Sha256Hex;
+use crate::host::records::state::Sha256Hex;
 use crate::host::{ServerTool, ToolError, file_error};
 
 /// Size of the read buffer.

@@ -7,7 +7,7 @@ use object_store::{MultipartUpload, ObjectStoreExt, PutPayload};
 use sha2::{Digest, Sha256};
 
 use super::{Store, StoreError};
-use crate::host::state::Sha256Hex;
+use crate::host::records::state::Sha256Hex;
 
 /// Size of a part, which is held in memory. Stores accept parts from 5 MiB and at most 10,000 of them, so the largest
 /// object has 156 GiB.

@@ -11,7 +11,7 @@ use crate::checks::machine::Machine;
 use crate::checks::measure::Measurements;
 use crate::checks::measure_error::MeasureError;
 use crate::config::{ByteSize, CheckId, Cluster, Spec};
-use crate::host::device::{Filesystem, LeafDevice, LeafKind, PathStorage};
+use crate::host::disk::device::{Filesystem, LeafDevice, LeafKind, PathStorage};
 
 /// Synced writes per second: what a busy member needs, and the minimum for any member.
 const FSYNC_IOPS_OK: f64 = 500.0;

@@ -9,7 +9,7 @@ use crate::checks::machine::Virtualization;
 use crate::checks::measure::Measurements;
 use crate::checks::ports::{Port, PortUse};
 use crate::config::{ByteSize, CheckId, Spec};
-use crate::host::clock_sync::ClockSync;
+use crate::host::clock::sync::ClockSync;
 
 /// Memory that a member and its host need in addition to the database.
 pub(super) const MEMORY_SPARE: ByteSize = ByteSize::from_gib(1);

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
     use crate::checks::finding::Verdict;
     use crate::config::{CheckId, Profile};
-    use crate::host::space::DiskUsage;
+    use crate::desired::space::DiskUsage;
 
     /// `sizes` are the memory, the disk and the existing database in MiB. `not_ok` are the expected findings.
     #[track_caller]

@@ -12,9 +12,9 @@ use crate::checks::measure_error::MeasureError;
 use crate::checks::ports::{Port, PortUse};
 use crate::checks::updates::SecurityUpdates;
 use crate::config::ByteSize;
-use crate::host::clock_sync::ClockSync;
-use crate::host::device::{Filesystem, LeafDevice, LeafKind, PathStorage, Scheduler};
-use crate::host::space::DiskUsage;
+use crate::desired::space::DiskUsage;
+use crate::host::clock::sync::ClockSync;
+use crate::host::disk::device::{Filesystem, LeafDevice, LeafKind, PathStorage, Scheduler};
 
 const DEV: &str = "profile = \"dev\"\n";
 

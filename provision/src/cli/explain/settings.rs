@@ -2,7 +2,7 @@
 
 use super::Explanation;
 use crate::config::Profile;
-use crate::host::render::{self, RenderError};
+use crate::desired::{RenderError, render};
 
 /// One key of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use crate::deploy::context::{Context, LOCK_TIMEOUT, Options};
 use crate::deploy::observe::inspect;
 use crate::deploy::results::{ForwardedResults, HostResult};
 use crate::exit_code::Exit;
-use crate::host::arguments::ClusterCall;
+use crate::invocation::arguments::ClusterCall;
 use crate::output::Output;
 use crate::remote::{Reply, SHORT_LIMIT};
 

@@ -3,9 +3,9 @@
 use crate::command::CommandError;
 use crate::deploy::commands::starter::{self, StarterArguments};
 use crate::deploy::results::StarterFile;
+use crate::desired::render;
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
-use crate::host::render;
+use crate::invocation::arguments::GlobalArguments;
 use crate::output::Output;
 
 pub(crate) fn run(

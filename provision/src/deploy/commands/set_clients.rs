@@ -3,8 +3,8 @@
 use crate::applications::WantedClients;
 use crate::command::CommandError;
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::{WhenMissing, configuration};
+use crate::invocation::arguments::GlobalArguments;
+use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::output::Output;
 
 pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {

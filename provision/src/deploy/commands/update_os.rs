@@ -12,7 +12,7 @@ use crate::deploy::context::{Context, LOCK_TIMEOUT, Options};
 use crate::deploy::observe::{ClusterMember, HostState, inspect};
 use crate::deploy::results::UpdatedHosts;
 use crate::exit_code::Exit;
-use crate::host::arguments::ClusterCall;
+use crate::invocation::arguments::ClusterCall;
 use crate::maintenance::commands::update_os::UpdateResult;
 use crate::output::{Output, StepStatus};
 use crate::remote::{Progress, Remote, Request};

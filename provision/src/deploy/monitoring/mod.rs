@@ -24,8 +24,9 @@ use super::context::Context;
 use crate::cluster_file::HostEntry;
 use crate::command::{CommandError, shell_command};
 use crate::config::TlsMode;
-use crate::host::render::{self, RenderError, render_template};
-use crate::host::state::Sha256Hex;
+use crate::desired::RenderError;
+use crate::desired::render::{self, render_template};
+use crate::host::records::state::Sha256Hex;
 use crate::host::{HostError, Ownership, file_error, replace_file};
 use crate::output::StepStatus;
 

@@ -234,7 +234,7 @@ mod tests {
     use super::*;
     use crate::cluster_file::ClusterFile;
     use crate::config::Profile;
-    use crate::host::render;
+    use crate::desired::render;
 
     const DROP_IN: &str = "/etc/holdfast/provision.d/50-user-data.toml";
 

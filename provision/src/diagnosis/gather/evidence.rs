@@ -11,8 +11,9 @@ use crate::config::{ClientEntry, Host, HttpUrl, Spec};
 use crate::diagnosis::evidence::{Access, Evidence, Verdict};
 use crate::diagnosis::observation::Observed;
 use crate::diagnosis::rules::CRASH_WINDOW;
-use crate::host::addresses::missing_address;
-use crate::host::{lock, systemd};
+use crate::host::files::lock;
+use crate::host::network::addresses::missing_address;
+use crate::host::systemd;
 use crate::paths::{self, SERVER_UNIT};
 use crate::pki;
 

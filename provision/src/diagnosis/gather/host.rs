@@ -13,19 +13,21 @@ use crate::backup::{BackupError, LastDrill, LocalBackups, MemberDirs};
 use crate::client::contact::own_peer;
 use crate::command::Failure;
 use crate::config::{AbsolutePath, ByteSize, ClientEntry, Cluster, Spec, TlsMode, shared_ca_risk};
+use crate::desired::space::{DiskUsage, FileSystem};
+use crate::desired::state::{PENDING_PATH, desired_units};
+use crate::desired::{ARCHIVE_UNIT, PKI_UNIT};
 use crate::diagnosis::observation::{
     Backup, Backups, Certificate, Disk, FirstBoot, Local, MonitoredFile, Observed, Obstacles, Renewal, Settings, Unit,
     Validity,
 };
 use crate::diagnosis::{BackupAge, Observation};
-use crate::host::addresses::missing_address;
+use crate::host::disk::data_origin;
+use crate::host::disk::measure::existing_ancestor;
 use crate::host::maintenance::RunHistory;
+use crate::host::network::addresses::missing_address;
 use crate::host::os_update::kernel_fallback;
-use crate::host::render::desired::{PENDING_PATH, desired_units};
-use crate::host::render::{ARCHIVE_UNIT, PKI_UNIT};
-use crate::host::space::{DiskUsage, FileSystem, existing_ancestor};
 use crate::host::systemd::UnitReport;
-use crate::host::{can_format_data_disk, data_origin, is_data_disk_unmounted, maintenance, systemd};
+use crate::host::{can_format_data_disk, is_data_disk_unmounted, maintenance, systemd};
 use crate::membership::repair::LastRepair;
 use crate::pki::expiry::first_to_expire;
 use crate::pki::{ApplicationDir, CertDir, CertificateStatus, ProblemKind, recorded_clock_jump};

@@ -22,10 +22,10 @@ use crate::checks::{DataState, data_state};
 use crate::client::net::{NoResponse, Reason};
 use crate::command::CommandError;
 use crate::config::{Spec, Stage};
-use crate::host::arguments::GlobalArguments;
 use crate::host::facts::recorded_state;
-use crate::host::state::State;
+use crate::host::records::state::State;
 use crate::host::{RealHost, systemd};
+use crate::invocation::arguments::GlobalArguments;
 use crate::paths::SERVER_UNIT;
 
 /// How much of the report to gather. Each scope includes the parts of the previous one.

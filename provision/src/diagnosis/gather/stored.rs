@@ -10,10 +10,10 @@ use crate::backup::{self, UnixTime};
 use crate::client::{MemberAddress, MemberClient};
 use crate::command::Failure;
 use crate::config::Spec;
+use crate::desired::ARCHIVE_UNIT;
 use crate::diagnosis::DiskLoss;
 use crate::diagnosis::observation::Observed;
-use crate::host::backup_place::{is_archived, is_on_data_disk};
-use crate::host::render::ARCHIVE_UNIT;
+use crate::host::disk::backup_place::{is_archived, is_on_data_disk};
 use crate::host::unit_state;
 use crate::{clock, paths};
 

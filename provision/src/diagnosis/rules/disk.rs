@@ -4,9 +4,9 @@ use nix::errno::Errno;
 
 use super::server::has_failed_with;
 use crate::command::{Hint, shell_command};
+use crate::desired::space::{DATABASE_STEP, LOG_SEGMENT};
 use crate::diagnosis::observation::Disk;
 use crate::diagnosis::{Condition, Finding, Member, Observation, Remedy, Situation, State};
-use crate::host::space::{DATABASE_STEP, LOG_SEGMENT};
 
 /// How many users of the space a finding names.
 const PARTS_MAX: usize = 3;

@@ -6,10 +6,10 @@ use provision_base::text::pluralize;
 
 use crate::backup::newest::is_lack_of_space;
 use crate::command::{Hint, ShellCommand, shell_command};
+use crate::desired::{ARCHIVE_UNIT, BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER, REPAIR_TIMER};
 use crate::diagnosis::observation::{Backups, Cure, Drift, Unit};
 use crate::diagnosis::{BackupAge, Finding, Member, Observation, Remedy, State};
 use crate::exit_code::Exit;
-use crate::host::render::{ARCHIVE_UNIT, BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER, REPAIR_TIMER};
 use crate::paths::{SERVER_UNIT, UNIT_DIR};
 use crate::setup::warning::WarningTopic;
 

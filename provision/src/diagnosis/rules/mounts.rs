@@ -4,7 +4,7 @@ use crate::command::Hint;
 use crate::command::guard::{Consent, Loss};
 use crate::diagnosis::observation::Obstacles;
 use crate::diagnosis::{Finding, Member, Remedy, Situation, State};
-use crate::host::data_origin::MissingFileSystem;
+use crate::host::disk::data_origin::MissingFileSystem;
 
 impl Obstacles {
     /// What a command gives up if it takes the empty directories of `host` for lost data, and a note on each file system

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::runs::{write_history, write_state_file};
 use crate::config::ByteSize;
 use crate::host::HostError;
-use crate::host::state_file;
+use crate::host::records::state_file;
 
 /// Minimum number of copied bytes for a run to count as a sample of the copy rate. Smaller runs are dominated by
 /// opening the files.

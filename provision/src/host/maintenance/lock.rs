@@ -6,8 +6,9 @@ use std::time::Duration;
 use crate::command::locks::Lock;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::SCHEDULED_LOCK_WAIT;
-use crate::host::arguments::is_run_by_unit;
-use crate::host::{file_error, lock};
+use crate::host::file_error;
+use crate::host::files::lock;
+use crate::host::systemd::is_run_by_unit;
 use crate::output::Output;
 use crate::{clock, paths};
 

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::exit_code::Exit;
-use crate::host::state_file;
+use crate::host::records::state_file;
 use crate::host::{HostError, Ownership, replace_file};
 
 /// Results of the last runs of one command. Times are in seconds since 1970.

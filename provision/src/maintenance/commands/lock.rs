@@ -9,8 +9,8 @@ use crate::client::{LockHolder, MemberAddress, MemberClient};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::HttpUrl;
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::{WhenMissing, configuration};
+use crate::invocation::arguments::GlobalArguments;
+use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::output::Output;
 
 #[derive(Debug, Subcommand)]

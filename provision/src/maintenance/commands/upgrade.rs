@@ -18,14 +18,14 @@ use crate::client::{LockHolder, MemberAddress, MemberClient, inspect_cluster};
 use crate::command::confirm::finish_plan_only;
 use crate::command::{CommandError, Hint, rerun, shell_command};
 use crate::config::{Spec, TimeSpan};
+use crate::desired::{ARCHIVE_UNIT, PKI_UNIT};
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
-use crate::host::prepare::{WhenMissing, configuration, lock_host};
-use crate::host::render::{ARCHIVE_UNIT, PKI_UNIT};
 use crate::host::{
     Host, HostError, PreviousServer, RealHost, ServerBinary, UnitAction, remove_binaries_except, systemd,
 };
+use crate::invocation::arguments::GlobalArguments;
+use crate::invocation::prepare::{WhenMissing, configuration, lock_host};
 use crate::maintenance::hard_quota;
 use crate::maintenance::rolling::{self, GateStep, LiveCluster, LocalOperation, RollingError, find_blockers, turn};
 use crate::output::{Output, StepStatus};

@@ -12,7 +12,7 @@ use provision_base::subprocess::Subprocess;
 
 use crate::client::{ClusterLock, MemberAddress, MemberClient, MemberError, REBOOT_TTL, inspect_cluster};
 use crate::config::Spec;
-use crate::host::render::{self, RenderError};
+use crate::desired::{RenderError, render};
 use crate::host::{
     HostError, Ownership, file_error, main_pid, remove_if_present, replace_file, sync_parent, unit_state,
 };

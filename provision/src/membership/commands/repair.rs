@@ -11,9 +11,10 @@ use crate::client::{
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::MemberId;
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
-use crate::host::{MemberDirs, data_origin, server_damage};
+use crate::host::disk::data_origin;
+use crate::host::{MemberDirs, server_damage};
+use crate::invocation::arguments::GlobalArguments;
+use crate::invocation::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
 use crate::membership::check_removal;
 use crate::membership::host::{MembershipArguments, replace_holding};
 use crate::membership::repair::{LastRepair, require_agreeing_majority};

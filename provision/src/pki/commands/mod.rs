@@ -17,8 +17,8 @@ use clap::Subcommand;
 use crate::command::CommandError;
 use crate::config::{Spec, TlsMode};
 use crate::exit_code::Exit;
-use crate::host::arguments::{ClusterArgument, GlobalArguments, WithCluster};
-use crate::host::prepare::{WhenMissing, configuration};
+use crate::invocation::arguments::{ClusterArgument, GlobalArguments, WithCluster};
+use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::output::Output;
 use crate::pki::ReadRecordedCa;
 

@@ -10,7 +10,7 @@ use super::common::PHASE;
 use crate::command::CommandError;
 use crate::config::is_certificate_name;
 use crate::exit_code::Exit;
-use crate::host::state::Sha256Hex;
+use crate::host::records::state::Sha256Hex;
 use crate::host::systemd;
 use crate::host::{Ownership, file_error, replace_file};
 use crate::output::{Output, StepStatus};

@@ -16,7 +16,8 @@ use crate::cluster_file::history::{self, History};
 use crate::command::CommandError;
 use crate::config::Spec;
 use crate::deploy::observe::RecoveryRecord;
-use crate::host::{MemberDirs, state_file};
+use crate::host::MemberDirs;
+use crate::host::records::state_file;
 use crate::output::StepStatus;
 use crate::setup::observe::status_with_leader;
 

@@ -33,8 +33,8 @@ use crate::config::{ByteSize, StoragePrefix, exposure};
 use crate::deploy::converge::RESTART_CLIENTS;
 use crate::diagnosis::{Condition, Diagnosis, Member, Observer, Scope, Situation, State};
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::{WhenMissing, configuration};
+use crate::invocation::arguments::GlobalArguments;
+use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::output::StepStatus;
 use crate::pki;
 

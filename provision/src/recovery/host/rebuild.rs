@@ -22,10 +22,10 @@ use crate::client::contact::own_peer;
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Failure, Hint, rerun};
 use crate::config::{ClusterId, MemberId, Spec, StoragePrefix, cluster_id_from_flags};
-use crate::host::arguments::TestPaths;
 use crate::host::maintenance::runs::write_state_file;
-use crate::host::state_file;
+use crate::host::records::state_file;
 use crate::host::{MemberDirs, ServerTool};
+use crate::invocation::arguments::TestPaths;
 use crate::output::{Output, StepStatus};
 use crate::recovery::liveness::{ArchiveActivity, Contact, Watch};
 

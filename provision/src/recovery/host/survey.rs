@@ -9,7 +9,8 @@ use crate::backup::{BackupMeta, RemoteBackups, space_for_restore};
 use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Spec, StoragePrefix};
-use crate::host::{is_data_disk_unmounted, state_file};
+use crate::host::is_data_disk_unmounted;
+use crate::host::records::state_file;
 
 /// A survey of this host, with a snapshot of its newest source. Only one may exist at a time, because all use the same
 /// scratch directory.

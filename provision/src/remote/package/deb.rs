@@ -11,7 +11,7 @@ use flate2::bufread::GzDecoder;
 use provision_base::subprocess::{Subprocess, SubprocessError};
 
 use super::{BINARIES, Format, Package, PackageError, tar};
-use crate::host::state::Sha256Hex;
+use crate::host::records::state::Sha256Hex;
 
 pub(super) const MAGIC: &[u8] = b"!<arch>\n";
 const HEADER_BYTES: usize = 60;

@@ -16,7 +16,7 @@ use provision_base::subprocess::SubprocessError;
 
 use crate::command::{CommandError, Hint, shell_command};
 use crate::exit_code::Exit;
-use crate::host::state::Sha256Hex;
+use crate::host::records::state::Sha256Hex;
 
 /// The binaries below `/usr` by which a package is compared with a host. Builds with uncommitted changes share one
 /// version.

@@ -11,7 +11,7 @@ use provision_base::text::hex;
 use super::PackageError::Unsuitable;
 use super::tar::{self, Entry, EntryKind};
 use super::{BINARIES, Format, Package, PackageError};
-use crate::host::state::Sha256Hex;
+use crate::host::records::state::Sha256Hex;
 
 pub(super) fn read(path: &Path, content: &[u8]) -> Result<Package, PackageError> {
     let mut top_dir = None;

@@ -6,7 +6,7 @@ use crate::command::CommandError;
 use crate::command::guard::Consent;
 use crate::config::TimeSpan;
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
+use crate::invocation::arguments::GlobalArguments;
 use crate::output::Output;
 use crate::setup::{Checks, Request, converge, summary};
 

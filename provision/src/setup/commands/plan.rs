@@ -5,7 +5,7 @@ use clap::Args;
 use crate::command::CommandError;
 use crate::command::guard::Consent;
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
+use crate::invocation::arguments::GlobalArguments;
 use crate::output::Output;
 use crate::setup::{Request, converge};
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use crate::command::CommandError;
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::lock_host;
 use crate::host::{HostError, systemd};
+use crate::invocation::arguments::GlobalArguments;
+use crate::invocation::prepare::lock_host;
 use crate::output::Output;
 use crate::paths::SERVER_UNIT;
 

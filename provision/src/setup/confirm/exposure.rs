@@ -3,8 +3,8 @@
 use crate::applications::authentication;
 use crate::command::CommandError;
 use crate::config::exposure::{self, ExistingStore, Wanted};
-use crate::host::arguments::{ConfigVersion, GlobalArguments};
-use crate::host::prepare::{PreparedTarget, presumed_configuration};
+use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
+use crate::invocation::prepare::{PreparedTarget, presumed_configuration};
 use crate::setup::observe::store;
 
 /// `deploy` asks the same for all hosts, before it changes one. Applied settings are in force already.

@@ -4,11 +4,11 @@ use crate::applications::single_host;
 use crate::command::guard::Loss;
 use crate::command::{CommandError, Hint};
 use crate::config::{ConfigSource, protection};
-use crate::host::backup_place::is_archived;
+use crate::desired::PKI_UNIT;
+use crate::host::disk::backup_place::is_archived;
 use crate::host::facts::Facts;
-use crate::host::prepare::{Configuration, PreparedTarget};
-use crate::host::render::PKI_UNIT;
-use crate::host::state::Sha256Hex;
+use crate::host::records::state::Sha256Hex;
+use crate::invocation::prepare::{Configuration, PreparedTarget};
 use crate::paths::{APPLIED_CONFIG, CONFIG_FILE, PKI_DIR, UNIT_DIR};
 use crate::setup::observe::store;
 

@@ -19,9 +19,9 @@ use crate::command::guard::{self, Consent};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{CheckId, ClientEntry, Cluster};
 use crate::exit_code::Exit;
-use crate::host::arguments::GlobalArguments;
-use crate::host::prepare::PreparedTarget;
 use crate::host::{Entry, Host, MemberDirs, ServerBinary, check_data_disk, is_data_disk_unmounted};
+use crate::invocation::arguments::GlobalArguments;
+use crate::invocation::prepare::PreparedTarget;
 use crate::output::{Output, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use crate::checks::{self, Verdict};
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{CheckId, ConfigError, Spec};
-use crate::host::prepare::{Configuration, PreparedTarget};
+use crate::invocation::prepare::{Configuration, PreparedTarget};
 use crate::paths::SERVER_UNIT;
 use crate::setup::plan::{Plan, RestartCause};
 

@@ -3,7 +3,7 @@
 use crate::checks::{self, Verdict, preflight};
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::{CheckId, Spec};
-use crate::host::prepare::PreparedTarget;
+use crate::invocation::prepare::PreparedTarget;
 use crate::paths::SERVER_UNIT;
 use crate::setup::plan::Plan;
 

@@ -4,9 +4,9 @@ use serde_json::json;
 
 use crate::backup::commands::expired_backups;
 use crate::config::{ByteSize, Retention};
-use crate::host::backup_place::is_archived;
-use crate::host::prepare::PreparedTarget;
-use crate::host::space::DiskUsage;
+use crate::desired::space::DiskUsage;
+use crate::host::disk::backup_place::is_archived;
+use crate::invocation::prepare::PreparedTarget;
 use crate::output::Output;
 use crate::setup::warning::WarningTopic;
 

@@ -5,8 +5,8 @@ use serde_json::json;
 use super::steps::{ApplyError, record_fixed_access};
 use crate::host::Entry;
 use crate::host::facts::Facts;
-use crate::host::prepare::PreparedTarget;
-use crate::host::state::FixedAccess;
+use crate::host::records::state::FixedAccess;
+use crate::invocation::prepare::PreparedTarget;
 use crate::output::{Output, StepStatus};
 use crate::setup::plan::{Plan, Step, access_matches};
 

@@ -7,8 +7,8 @@ use crate::client::{MemberAddress, MemberClient, MemberStatus, MembershipClient}
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::{Cluster, Spec};
 use crate::existing_etcd::{AdoptionRecord, purge_guard};
-use crate::host::arguments::ConfigVersion;
-use crate::host::prepare::PreparedTarget;
+use crate::invocation::arguments::ConfigVersion;
+use crate::invocation::prepare::PreparedTarget;
 use crate::output::{Output, StepStatus};
 use crate::pki::commands::{sharing, token};
 use crate::setup::observe::peer_urls;

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use crate::command::{ErrorKind, Failure, Hint, shell_command};
 use crate::config::ClusterRecord;
+use crate::desired::state::DesiredFile;
+use crate::desired::{Access, DesiredState};
 use crate::host::facts::{FactsError, recorded_state, write_state};
-use crate::host::render::{Access, DesiredState, desired::DesiredFile};
-use crate::host::state::{FixedAccess, Sha256Hex, State, UnfinishedRun};
+use crate::host::records::state::{FixedAccess, Sha256Hex, State, UnfinishedRun};
 use crate::host::{Entry, FileAttributes, Host, HostError, UnitAction};
 use crate::setup::plan::{Phase, Plan, ServerInputs, Step, WriteReason};
 use crate::{clock, paths};

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use crate::desired::{Access, desired_for};
 use crate::host::facts::Facts;
-use crate::host::render::{Access, desired_for};
 use crate::host::{Entry, Host, HostError, RealHost, UnitAction};
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::execute::execute;

@@ -10,7 +10,7 @@ use crate::config::Spec;
 use crate::config::{Cluster, HttpUrl};
 use crate::host::Entry;
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
-use crate::host::prepare::PreparedTarget;
+use crate::invocation::prepare::PreparedTarget;
 use crate::maintenance::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
 use crate::output::Output;
 use crate::paths::{self, SERVER_UNIT};

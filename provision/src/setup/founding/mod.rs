@@ -20,7 +20,7 @@ use crate::config::{
     Cluster, ClusterRecord, ListedMember, RecordedMember, Spec, Stage, TlsMode, initial_cluster_id, quorum,
 };
 use crate::host::facts::recorded_state;
-use crate::host::prepare::PreparedTarget;
+use crate::invocation::prepare::PreparedTarget;
 use crate::output::{Output, StepLine, StepStatus};
 use crate::pki::commands::token;
 use crate::pki::{self, CertDir};

@@ -10,8 +10,8 @@ use serde_json::json;
 
 use super::unit_overrides::Override;
 use crate::config::{flag_of_variable, setting_of_flag};
-use crate::host::prepare::PreparedTarget;
 use crate::host::{DropInSetting, EtcdProcess, ServerTool, ToolError, server_drop_ins};
+use crate::invocation::prepare::PreparedTarget;
 use crate::paths::{CLUSTER_FILE, CONFIG_FILE, ENVIRONMENT_FILE, SERVER_BINARY};
 use crate::setup::warning::WarningTopic;
 

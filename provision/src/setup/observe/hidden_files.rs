@@ -10,9 +10,9 @@ use serde_json::json;
 
 use super::sandbox::{is_hidden, is_replaced};
 use crate::config::{AbsolutePath, KeySource, SecretSource, Spec};
-use crate::host::prepare::PreparedTarget;
-use crate::host::render::ARCHIVE_UNIT;
+use crate::desired::ARCHIVE_UNIT;
 use crate::host::{Target, service_can_access, unit_drop_ins};
+use crate::invocation::prepare::PreparedTarget;
 use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::setup::plan::{Conflict, ConflictKind};

@@ -3,8 +3,8 @@
 use super::store;
 use crate::config::CheckId;
 use crate::host::Entry;
-use crate::host::addresses::missing_address;
-use crate::host::prepare::PreparedTarget;
+use crate::host::network::addresses::missing_address;
+use crate::invocation::prepare::PreparedTarget;
 use crate::paths;
 use crate::setup::plan::{Conflict, ConflictKind};
 

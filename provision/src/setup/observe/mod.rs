@@ -23,9 +23,9 @@ use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::Spec;
 use crate::existing_etcd::{AdoptionRecord, purge_guard};
-use crate::host::arguments::{ConfigVersion, GlobalArguments};
 use crate::host::disk_steps;
-use crate::host::prepare::{PreparedTarget, prepare};
+use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
+use crate::invocation::prepare::{PreparedTarget, prepare};
 use crate::paths::SERVER_UNIT;
 use crate::pki::{self, CertDir};
 

@@ -6,8 +6,8 @@ use std::path::Path;
 use serde_json::json;
 
 use crate::config::{Origin, Profile, values_of};
-use crate::host::prepare::PreparedTarget;
-use crate::host::render::init_config;
+use crate::desired::render::init_config;
+use crate::invocation::prepare::PreparedTarget;
 use crate::output::Output;
 use crate::paths::{BAKED_CONFIG, CONFIG_FILE, CONFIG_LAYERS};
 use crate::setup::warning::WarningTopic;

@@ -4,7 +4,7 @@
 use std::path::{Component, Path, PathBuf};
 
 use crate::config::{LOG_OUTPUTS, Spec, log_files};
-use crate::host::space::existing_ancestor;
+use crate::host::disk::measure::existing_ancestor;
 use crate::host::{DropInSetting, Target, server_drop_ins, service_can_access};
 use crate::setup::plan::{Conflict, ConflictKind};
 

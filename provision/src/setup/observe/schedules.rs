@@ -7,10 +7,10 @@ use serde_json::json;
 
 use crate::clock;
 use crate::config::{Calendar, Cluster};
+use crate::desired::jobs::jobs;
 use crate::host::Entry;
 use crate::host::os_update::window::next_start;
-use crate::host::prepare::PreparedTarget;
-use crate::host::render::jobs::jobs;
+use crate::invocation::prepare::PreparedTarget;
 use crate::output::Output;
 use crate::setup::plan::{Conflict, ConflictKind};
 use crate::setup::warning::WarningTopic;

@@ -6,7 +6,6 @@ use provision_base::subprocess::Subprocess;
 
 use crate::command::CommandError;
 use crate::config::Spec;
-use crate::host::render;
 use crate::paths;
 
 /// Why the binary `server` would not start with the settings of `spec`.
@@ -14,7 +13,7 @@ pub(crate) fn rejection(spec: &Spec, server: &Path) -> Result<Option<String>, Co
     // The quoting of these files is also that of the shell.
     const CHECK: &str = r#"set -a; eval "$(cat)"; exec "$0" settings --check"#;
     const INVALID_SETTINGS: i32 = 2;
-    let mut files = render::desired(spec, "")?.files;
+    let mut files = crate::desired::desired(spec, "")?.files;
     files.retain(|file| [paths::CLUSTER_FILE, paths::ENVIRONMENT_FILE].contains(&file.path.as_str()));
     let variables: String = files.into_iter().map(|file| file.content).collect();
     let checked = Subprocess::new("sh")

@@ -1,8 +1,9 @@
 //! Finds the configured directories whose owner or mode a plan would change, although other programs have files there.
 
 use crate::config::{AbsolutePath, is_system_dir};
-use crate::host::prepare::PreparedTarget;
-use crate::host::{DirContent, DirKind, Entry, FileAttributes};
+use crate::desired::DirKind;
+use crate::host::{DirContent, Entry, FileAttributes};
+use crate::invocation::prepare::PreparedTarget;
 use crate::setup::plan::{Conflict, ConflictKind, access_matches};
 
 #[derive(Default)]

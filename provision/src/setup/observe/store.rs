@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use crate::backup::newest::EarlierStore;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{Cluster, Stage};
-use crate::host::prepare::PreparedTarget;
 use crate::host::{Entry, disk_steps, is_data_disk_unmounted};
+use crate::invocation::prepare::PreparedTarget;
 use crate::output::Output;
 use crate::paths;
 use crate::setup::founding;
@@ -170,8 +170,8 @@ pub(crate) fn check_backups(prepared: &PreparedTarget, output: &Output) -> Resul
 mod tests {
     use super::*;
     use crate::exit_code::Exit;
-    use crate::host::arguments::{ConfigVersion, GlobalArguments};
-    use crate::host::prepare::{WhenMissing, prepare};
+    use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
+    use crate::invocation::prepare::{WhenMissing, prepare};
 
     type File = (&'static str, &'static str);
 

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::config::Spec;
+use crate::desired::jobs::{Job, jobs};
 use crate::host::facts::unit_name;
-use crate::host::prepare::PreparedTarget;
-use crate::host::render::jobs::{Job, jobs};
 use crate::host::{unit_drop_ins, unreadable_drop_ins};
+use crate::invocation::prepare::PreparedTarget;
 use crate::output::Output;
 use crate::paths::SERVER_UNIT;
 use crate::setup::plan::disabled_by_operator;

@@ -7,9 +7,9 @@ use provision_base::text::shell_word;
 use serde::{Deserialize, Serialize};
 
 use crate::config::ByteSize;
+use crate::desired::{Access, Account, DesiredFile, is_packaged_content};
 use crate::host::facts::Facts;
-use crate::host::render::{Access, Account, DesiredFile, is_packaged_content};
-use crate::host::state::Sha256Hex;
+use crate::host::records::state::Sha256Hex;
 use crate::host::{Entry, FileAttributes};
 
 /// The state of a desired file on the target.

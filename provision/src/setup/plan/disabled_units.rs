@@ -1,11 +1,11 @@
 //! Finds the units that the operator has disabled with `systemctl`. A plan leaves them alone.
 
+use crate::desired::state::PENDING_PATH;
+use crate::desired::{ARCHIVE_UNIT, DesiredState};
 use crate::host::Entry;
 use crate::host::facts::Facts;
-use crate::host::read_only_usr::relocated;
-use crate::host::render::desired::PENDING_PATH;
-use crate::host::render::{ARCHIVE_UNIT, DesiredState};
-use crate::host::state::Sha256Hex;
+use crate::host::files::read_only_usr::relocated;
+use crate::host::records::state::Sha256Hex;
 use crate::paths::PRESET_FILE;
 
 /// The timers and the archiver, if an earlier run has enabled them, the configuration still wants them, and they are

@@ -4,8 +4,8 @@ use super::{FinalStep, Plan};
 use crate::applications::single_host;
 use crate::client::MemberStatus;
 use crate::config::{Cluster, Spec, Stage, TlsMode};
+use crate::desired::PKI_UNIT;
 use crate::host::facts::Facts;
-use crate::host::render::PKI_UNIT;
 use crate::paths::SERVER_UNIT;
 use crate::setup::Request;
 

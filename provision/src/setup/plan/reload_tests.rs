@@ -3,10 +3,10 @@
 use super::tests::{apply, create, plan_for, serving};
 use super::{Goal, RestartCause, Step};
 use crate::config::{Profile, Spec};
+use crate::desired::jobs::jobs;
+use crate::desired::{BACKUP_TIMER, DEFRAG_TIMER, desired_for};
 use crate::host::facts::{recorded_state, write_state};
 use crate::host::fake::FakeHost;
-use crate::host::render::jobs::jobs;
-use crate::host::render::{BACKUP_TIMER, DEFRAG_TIMER, desired_for};
 use crate::host::systemd::stamp_path;
 use crate::setup::execute::ApplyError;
 

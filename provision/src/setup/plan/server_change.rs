@@ -2,9 +2,9 @@
 
 use super::compare::{FileState, compare};
 use crate::config::{flag_of_variable, setting_of_flag};
+use crate::desired::{DesiredFile, DesiredState, FileRole};
 use crate::host::facts::Facts;
-use crate::host::render::{DesiredFile, DesiredState, FileRole};
-use crate::host::state::Sha256Hex;
+use crate::host::records::state::Sha256Hex;
 
 const SERVER_UNIT_ROLE: FileRole = FileRole::Unit { server: true };
 

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use crate::applications::single_host;
 use crate::client::MemberAddress;
+use crate::desired::{Access, DesiredFile, FileRole};
 use crate::host::UnitAction;
-use crate::host::render::{Access, DesiredFile, FileRole};
 use crate::paths;
 use crate::pki::MissingCertificates;
 

@@ -5,11 +5,10 @@ use std::collections::BTreeSet;
 
 use super::{ConflictKind, Goal, Plan, PlanOptions, Step, plan};
 use crate::command::Failure;
+use crate::desired::state::{CERT_RENEW_TIMER, CHECK_TIMER, PENDING_PATH};
+use crate::desired::{ARCHIVE_UNIT, BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER, PKI_UNIT, REPAIR_TIMER, desired_for};
 use crate::host::facts::Facts;
 use crate::host::fake::FakeHost;
-use crate::host::render::desired::PENDING_PATH;
-use crate::host::render::desired::{CERT_RENEW_TIMER, CHECK_TIMER};
-use crate::host::render::{ARCHIVE_UNIT, BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER, PKI_UNIT, REPAIR_TIMER, desired_for};
 use crate::host::{Entry, FileAttributes, Host, Target};
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::execute::{ApplyError, execute};
@@ -389,7 +388,7 @@ fn obsolete_unit_is_removed_unless_edited() {
 /// Writes a file and its entry in the state, as an earlier version would have done.
 fn write_legacy_file(host: &mut FakeHost, path: &str, content: &[u8]) {
     let mut state = crate::host::facts::recorded_state(host).expect("state");
-    let hash = crate::host::state::Sha256Hex::of(content);
+    let hash = crate::host::records::state::Sha256Hex::of(content);
     state.files.insert(path.to_owned(), hash);
     edit(
         host,

@@ -4,9 +4,9 @@
 //! would find that Saturday's run was missed, and start it at once. A running timer does so at `daemon-reload`, and a
 //! stopped one at its next start, from its stamp file. So the reset precedes the new file.
 
+use crate::desired::jobs::PERSISTENT_TIMERS;
+use crate::desired::{DesiredFile, DesiredState};
 use crate::host::facts::{Facts, unit_name};
-use crate::host::render::jobs::PERSISTENT_TIMERS;
-use crate::host::render::{DesiredFile, DesiredState};
 use crate::host::{Entry, systemd};
 
 /// Other timers keep their last run, so that they still make up for one that was missed while the host was off.

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::command::CommandError;
+use crate::desired::{DesiredState, FileRole};
 use crate::exit_code::Exit;
-use crate::host::arguments::{ConfigVersion, GlobalArguments};
 use crate::host::facts::recorded_state;
-use crate::host::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
-use crate::host::render::{DesiredState, FileRole};
-use crate::host::state::{Sha256Hex, State};
+use crate::host::records::state::{Sha256Hex, State};
 use crate::host::{HostError, RealHost, ServerBinary, systemd};
+use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
+use crate::invocation::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::plan::Goal;
 use crate::setup::{self, confirm::reload};
@@ -168,7 +168,7 @@ fn was_written(desired: &DesiredState, state: &State) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::render::desired_for;
+    use crate::desired::desired_for;
 
     #[test]
     fn notices_replace_earlier_ones_and_keep_the_description() {

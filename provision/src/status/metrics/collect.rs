@@ -11,7 +11,7 @@ use crate::config::Spec;
 use crate::diagnosis::observation::{Conditions, MonitoredFile, Observed};
 use crate::diagnosis::{Finding, Observation};
 use crate::exit_code::Exit;
-use crate::host::backup_place::is_archived;
+use crate::host::disk::backup_place::is_archived;
 use crate::host::maintenance;
 use crate::host::maintenance::{RunHistory, relocate};
 use crate::paths;

@@ -708,7 +708,7 @@ pub(super) mod tests {
     use super::*;
 
     /// The expected metric names and types: etcd's, on which alerts and dashboards depend, and Holdfast's own.
-    /// `provision/src/host/render/alert_tests.rs` parses these rows as text.
+    /// `provision/src/desired/render/alert_tests.rs` parses these rows as text.
     const EXPECTED: &[(&str, &str)] = &[
         ("holdfast_peer_messages_refused_total", "counter"),
         ("holdfast_config_last_reload_success_timestamp_seconds", "gauge"),

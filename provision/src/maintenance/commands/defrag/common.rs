@@ -7,10 +7,9 @@ use serde_json::{Value, json};
 
 use super::results::{Decision, DefragVerdict};
 use crate::config::{ByteSize, HttpUrl, Spec};
+use crate::desired::space::FileSystem;
 use crate::exit_code::Exit;
-use crate::host::arguments::is_run_by_unit;
-use crate::host::space::FileSystem;
-use crate::host::{journal, systemd};
+use crate::host::systemd::{self, is_run_by_unit, journal};
 use crate::output::{Output, StepStatus};
 use crate::paths;
 

@@ -1,0 +1,30 @@
+//! The units that show pending changes in `systemctl status holdfast`, and the one that completes a reload.
+
+use askama::Template;
+
+use super::templates::render_template;
+use crate::desired::state::{PENDING_PATH, PENDING_UNIT, RELOAD_UNIT, RenderError};
+
+#[derive(Template)]
+#[template(path = "etc/systemd/system/holdfast-pending.service")]
+struct PendingService {}
+
+#[derive(Template)]
+#[template(path = "etc/systemd/system/holdfast-pending.path")]
+struct PendingPath {}
+
+#[derive(Template)]
+#[template(path = "etc/systemd/system/holdfast-reload.service")]
+struct ReloadService {}
+
+pub(in crate::desired) fn service() -> Result<String, RenderError> {
+    render_template(PENDING_UNIT, &PendingService {})
+}
+
+pub(in crate::desired) fn path() -> Result<String, RenderError> {
+    render_template(PENDING_PATH, &PendingPath {})
+}
+
+pub(in crate::desired) fn reload_service() -> Result<String, RenderError> {
+    render_template(RELOAD_UNIT, &ReloadService {})
+}

@@ -1,0 +1,241 @@
+//! Divides the space of a file system between the server and the jobs of the appliance.
+//!
+//! The server comes first. Backups, the log archive, drills and downloads share the rest. Data that was set aside only
+//! makes that rest smaller, like the files of other programs.
+
+#[cfg(test)]
+mod tests;
+
+use crate::config::{ByteSize, Cluster, Spec};
+
+/// The size of one file of the log, which the server allocates in advance.
+pub(crate) const LOG_SEGMENT: ByteSize = ByteSize::from_mib(64);
+/// The database file grows in steps of this size.
+pub(crate) const DATABASE_STEP: ByteSize = ByteSize::from_mib(16);
+/// The five segments that the server keeps, and the next one.
+const LOG_USUAL: u64 = 6 * LOG_SEGMENT.bytes();
+/// Up to 512 MiB are written between two raft snapshots. They begin and end within a segment, and the next one is ready.
+const LOG_MAX: u64 = 11 * LOG_SEGMENT.bytes();
+/// With less free space, the next write can stop the server.
+const SERVER_HEADROOM: u64 = LOG_SEGMENT.bytes() + DATABASE_STEP.bytes();
+/// Up to this size, the jobs get a third of a small disk. With the default quota, it leaves the server its whole need on
+/// every disk that passes the checks.
+const FLOOR_MAX: u64 = 768 << 20;
+/// The log of a drill's test member.
+const DRILL_LOG: ByteSize = ByteSize::from_mib(256);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FileSystem {
+    pub(crate) size: ByteSize,
+    pub(crate) used: ByteSize,
+    /// Without the blocks that are reserved for root.
+    pub(crate) available: ByteSize,
+    pub(crate) has_free_inodes: bool,
+    /// The bytes that are reserved for root. They cannot be measured while nothing is available.
+    pub(crate) reserved: Option<u64>,
+}
+
+impl FileSystem {
+    /// With the blocks that are reserved for root.
+    pub(crate) fn free(&self) -> u64 {
+        self.size.bytes().saturating_sub(self.used.bytes())
+    }
+}
+
+/// A file system, and what the appliance keeps there. A part that is on another file system is `None`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DiskUsage {
+    pub(crate) file_system: FileSystem,
+    pub(crate) database: Option<ByteSize>,
+    pub(crate) log: Option<ByteSize>,
+    /// With the files of running or interrupted jobs.
+    pub(crate) backups: Option<ByteSize>,
+    pub(crate) archive: Option<ByteSize>,
+    /// Whether that is a default archive, which gives its space to the jobs.
+    pub(crate) is_archive_default: bool,
+    /// The path and the size of each copy that a restore, a repair or a removal has kept.
+    pub(crate) set_aside: Vec<(String, ByteSize)>,
+}
+
+/// The result of [`DiskUsage::divide`], in bytes.
+///
+/// What the jobs may use never shrinks with more capacity or with a lower quota, so neither costs a backup.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Shares {
+    /// What the server needs in addition to its present files.
+    server_growth: u64,
+    /// What the server's need leaves for the jobs.
+    rest: u64,
+    /// What the jobs may keep even so.
+    floor: u64,
+    /// What the jobs have stored.
+    stored: u64,
+    /// The part of that which is the log archive.
+    archive: u64,
+    /// The size of a default archive. It is not part of `stored`.
+    default_archive: u64,
+    available: u64,
+    /// The bytes of the reserve that root has used. Freed space goes there first.
+    deficit: u64,
+}
+
+impl DiskUsage {
+    /// The space that the server and the jobs have together.
+    pub(crate) fn capacity(&self) -> ByteSize {
+        let used = sum([self.database, self.log, self.backups, self.archive]);
+        self.file_system.available.plus(ByteSize::from_bytes(used))
+    }
+
+    pub(crate) fn divide(&self, spec: &Spec) -> Shares {
+        let (capacity, used) = (self.capacity().bytes(), sum([self.database, self.log]));
+        let need = self.server_need(spec, self.database.unwrap_or(ByteSize::from_bytes(0)));
+
+        // A small store gets backups also on a disk that is too small for its quota.
+        let unused = capacity - used;
+        let floor = if need == 0 { unused } else { unused / 3 };
+        let floor = floor.min(FLOOR_MAX).max(unused / 10);
+
+        let file_system = self.file_system;
+        Shares {
+            server_growth: need - used,
+            rest: capacity.saturating_sub(need),
+            floor: floor.min(unused.saturating_sub(SERVER_HEADROOM.min(need - used))),
+            stored: sum([self.backups, self.required_archive()]),
+            archive: sum([self.required_archive()]),
+            default_archive: sum([self.archive]) - sum([self.required_archive()]),
+            available: file_system.available.bytes(),
+            deficit: file_system.reserved.unwrap_or(0).saturating_sub(file_system.free()),
+        }
+    }
+
+    /// The capacity with which a store at its hard limit still gets its backups and drills, and can be restored.
+    pub(crate) fn recommended_capacity(&self, spec: &Spec) -> ByteSize {
+        // A copy includes the free pages, so even that of a store below its quota can be larger than the quota. A
+        // compaction may take the file slightly beyond the limit.
+        let largest = spec.database_limit().plus(DATABASE_STEP);
+        let copies = if self.backups.is_some() && spec.backup.enabled {
+            largest.plus(drill_space(spec, largest))
+        } else {
+            largest
+        };
+
+        // Even if the server has used its whole share, a job leaves it one more step.
+        let server = ByteSize::from_bytes(self.server_need(spec, largest)).plus(DATABASE_STEP);
+        server.plus(copies)
+    }
+
+    /// The number of backups that stay once the database has reached its quota. 0 if none can be replaced by a new one.
+    pub(crate) fn backups_at_quota(&self, spec: &Spec) -> u64 {
+        let taken = self.server_need(spec, spec.quota) + sum([self.required_archive()]);
+        let (rest, size) = (self.capacity().bytes().saturating_sub(taken), spec.quota.bytes());
+        if rest / 2 < size {
+            return 0;
+        }
+        (rest.saturating_sub(drill_space(spec, spec.quota).bytes()) / size).max(1)
+    }
+
+    /// The size up to which a growing database gets backups, in steps of a hundredth of its quota.
+    pub(crate) fn largest_backup(&self, spec: &Spec) -> ByteSize {
+        let can_be_replaced = |size: &ByteSize| {
+            let mut then = self.clone();
+            then.database = self.database.and(Some(*size));
+            then.log = self.log.map(|log| log.plus(*size).min(ByteSize::from_bytes(LOG_USUAL)));
+            then.backups = Some(*size);
+            let used = sum([then.database, then.log, then.backups, then.required_archive()]);
+            then.file_system.available = ByteSize::from_bytes(self.capacity().bytes().saturating_sub(used));
+            then.divide(spec).missing_to_run(size.bytes()) == 0
+        };
+        let sizes = (1..=100).map(|percent| ByteSize::from_bytes(spec.quota.bytes() / 100 * percent));
+        sizes
+            .take_while(can_be_replaced)
+            .last()
+            .unwrap_or(ByteSize::from_bytes(0))
+    }
+
+    fn required_archive(&self) -> Option<ByteSize> {
+        if self.is_archive_default { None } else { self.archive }
+    }
+
+    /// The quota with its reserve, and the log. A member of a cluster also keeps its `database` while it receives a
+    /// snapshot.
+    fn server_need(&self, spec: &Spec, database: ByteSize) -> u64 {
+        let mut data = spec.database_limit().max(database);
+        if spec.cluster != Cluster::Single {
+            data = data.plus(database);
+        }
+        let log = self.log.map_or(0, |log| log.bytes().max(LOG_MAX));
+        self.database.map_or(0, |_| data.bytes()).saturating_add(log)
+    }
+}
+
+/// Each method named `missing_…` returns the bytes that must be freed first; 0 if there is enough space.
+impl Shares {
+    pub(crate) fn server_growth(&self) -> ByteSize {
+        ByteSize::from_bytes(self.server_growth)
+    }
+
+    /// The bytes that a job can get by removing a default archive.
+    pub(crate) fn default_archive(&self) -> u64 {
+        self.default_archive
+    }
+
+    /// For the server's next writes, after a job has written `bytes`.
+    pub(crate) fn missing_for_server(&self, bytes: u64) -> u64 {
+        self.missing_to_leave(self.headroom(), bytes, 0)
+    }
+
+    /// For the stored files to be within the jobs' share, of which a drill takes `for_drill`.
+    pub(crate) fn missing_to_keep(&self, for_drill: u64) -> u64 {
+        self.stored
+            .saturating_sub(self.rest.saturating_sub(for_drill).max(self.floor))
+    }
+
+    /// For a job that needs `bytes` while it runs.
+    pub(crate) fn missing_to_run(&self, bytes: u64) -> u64 {
+        self.missing_after_freeing(0, bytes)
+    }
+
+    /// Like [`Shares::missing_to_run`], once `freed` bytes of the stored files are gone. A job is short, so it may borrow
+    /// from the server, which keeps a quarter of the space that it does not use yet.
+    pub(crate) fn missing_after_freeing(&self, freed: u64, bytes: u64) -> u64 {
+        let quarter = (self.available + self.stored) / 4;
+        self.missing_to_leave(quarter.min(self.server_growth).max(self.headroom()), bytes, freed)
+    }
+
+    /// For `bytes` more of a required archive, which must leave space for the `next_backup`. On a small disk, backups may have
+    /// the whole share, and the next one displaces them.
+    pub(crate) fn missing_for_archive(&self, bytes: u64, next_backup: u64) -> u64 {
+        let staying = if self.rest > self.floor {
+            self.stored
+        } else {
+            self.archive
+        };
+        let to_keep = (staying + bytes + next_backup).saturating_sub(self.rest.max(self.floor));
+        self.missing_to_run(bytes + next_backup).max(to_keep)
+    }
+
+    fn headroom(&self) -> u64 {
+        SERVER_HEADROOM.min(self.server_growth).max(DATABASE_STEP.bytes())
+    }
+
+    fn missing_to_leave(&self, kept_free: u64, bytes: u64, freed: u64) -> u64 {
+        bytes
+            .saturating_add(kept_free + self.deficit)
+            .saturating_sub(self.available + freed)
+    }
+}
+
+/// The most that a drill needs for a backup of this size.
+pub(crate) fn drill_space(spec: &Spec, backup: ByteSize) -> ByteSize {
+    // Besides the restored data: the result of a replay, and a download before and after its decryption.
+    let copies = 1 + u64::from(spec.backup.archive.is_required()) + 2 * u64::from(spec.backup.remote.is_some());
+    with_drill_log(backup.times(copies))
+}
+
+pub(crate) fn with_drill_log(size: ByteSize) -> ByteSize {
+    size.plus(DRILL_LOG)
+}
+
+fn sum<const N: usize>(parts: [Option<ByteSize>; N]) -> u64 {
+    parts.into_iter().flatten().map(ByteSize::bytes).sum()
+}

@@ -1,0 +1,4 @@
+//! The host's clock: whether it is synchronised, and whether it has jumped.
+
+pub(crate) mod doubt;
+pub(crate) mod sync;

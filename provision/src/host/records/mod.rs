@@ -1,0 +1,4 @@
+//! The files in which commands keep what later commands must know.
+
+pub(crate) mod state;
+pub(crate) mod state_file;
