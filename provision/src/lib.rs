@@ -26,6 +26,7 @@ mod recovery;
 mod remote;
 mod setup;
 mod status;
+mod survey;
 
 use std::process::ExitCode;
 

@@ -7,6 +7,7 @@
 
 mod other_stores;
 mod records;
+pub(crate) mod terms;
 
 use std::fmt;
 use std::path::Path;
@@ -17,14 +18,15 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::other_stores::check_other_stores;
 pub(crate) use self::records::Records;
+use self::terms::{Moment, TermWrites};
 use super::archive::{ArchiveStore, Segment, SegmentChain};
-use super::catalog::{BackupRepository, CloneSign, HostIdentity, Incarnation, OVERLAP_MAX, Owner, Place, start_of};
-use super::local_member::OwnUrls;
-use super::newest::terms::{self, Moment, TermWrites};
-use super::newest::{Source, SourceKind, began_after};
+use super::catalog::{
+    BackupRepository, CloneSign, HostIdentity, Incarnation, OVERLAP_MAX, Owner, Place, began_after, start_of,
+};
 use super::{BackupError, BackupInfo, BackupMeta, LocalBackups, LogIndex, UnixTime};
 use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError, MemberMetrics};
 use crate::config::{Backup, Spec, StoragePrefix, cluster_id_from_flags};
+use crate::host::network::OwnUrls;
 use crate::output::Output;
 use crate::{clock, paths};
 
@@ -45,9 +47,9 @@ pub(crate) struct Ahead {
     pub(crate) serving: StoragePrefix,
     /// The incarnation that has stored them.
     pub(crate) origin: StoragePrefix,
-    stored: Stored,
+    pub(crate) stored: Stored,
     /// The index of the last entry.
-    index: u64,
+    pub(crate) index: u64,
     /// Unknown for an archive that this host cannot decrypt.
     pub(crate) revision: Option<u64>,
     /// The Unix time of the backup, or of the last archived entry.
@@ -64,7 +66,7 @@ pub(crate) struct Ahead {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-enum Stored {
+pub(crate) enum Stored {
     Backup {
         name: String,
     },
@@ -159,25 +161,6 @@ impl Ahead {
 
     pub(crate) fn is_backup(&self, meta: &BackupMeta) -> bool {
         matches!(&self.stored, Stored::Backup { name } if *name == meta.name)
-    }
-
-    /// Whether `source` is this data. Two histories use the same indexes, so a higher one proves nothing.
-    pub(crate) fn is_in(&self, source: &Source) -> bool {
-        if let Stored::Unreadable { .. } = self.stored {
-            return false;
-        }
-        let is_same_end = source.position.index == self.index || Some(source.position.revision) == self.revision;
-        let has_one_history = self.origin != self.serving;
-        source.kind != SourceKind::Member && source.origin == self.origin && (is_same_end || has_one_history)
-    }
-
-    /// Whether `source`, which was read from [`Ahead::history`], reaches the end of this data.
-    pub(crate) fn is_reached_by(&self, source: &Source) -> bool {
-        match self.stored {
-            Stored::Backup { .. } => Some(source.position.revision) >= self.revision,
-            Stored::Archive { .. } => source.position.index >= self.index,
-            Stored::Unreadable { .. } => false,
-        }
     }
 
     /// The incarnation `origin`, without what was stored after the rollback.

@@ -216,7 +216,7 @@ fn has_other_writer(
 }
 
 /// Whether some host continues this archive now. That takes until its next segment is due.
-pub(super) fn is_written(settings: &Backup, storage: &ArchiveStore<'_>, output: &Output) -> Result<bool, BackupError> {
+pub(crate) fn is_written(settings: &Backup, storage: &ArchiveStore<'_>, output: &Output) -> Result<bool, BackupError> {
     match storage.list()?.into_iter().max_by_key(Segment::end) {
         Some(head) => Ok(watch(settings, storage, head, output, |_| Ok(Some(())))?.is_some()),
         None => Ok(false),

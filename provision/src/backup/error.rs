@@ -8,7 +8,7 @@ use crate::config::ByteSize;
 use crate::host::{HostError, ToolError};
 
 /// Stored records and other releases have these words, by which `is_lack_of_space` knows the cause.
-pub(super) const LACK_OF_SPACE: &str = "not enough space";
+const LACK_OF_SPACE: &str = "not enough space";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupError {
@@ -169,4 +169,13 @@ impl Failure for BackupError {
             _ => Vec::new(),
         }
     }
+}
+
+/// Whether `text` gives a lack of space as the reason for a failure. The server's tools, the records of drills and hosts of
+/// earlier releases report that only as text.
+pub(crate) fn is_lack_of_space(text: &str) -> bool {
+    let is_errno = |errno| text.contains(&format!("(os error {errno})"));
+    text.contains(LACK_OF_SPACE)
+        || text.contains("No space left on device")
+        || [nix::libc::ENOSPC, nix::libc::EDQUOT].into_iter().any(is_errno)
 }

@@ -1,11 +1,14 @@
-//! Backups and recovery: snapshots, the log archive, object stores, restores and restore drills.
+//! Makes and keeps the stored copies of a cluster's data: snapshots and the log archive, in a directory or an object store.
+//!
+//! It also answers the questions about them. [`catalog`] says which backups and times are restorable, [`replay`] builds a
+//! snapshot of the data at such a time, and [`ahead`] finds stored writes that the serving cluster lacks.
 
 pub(crate) mod ahead;
 pub(crate) mod archive;
 mod author;
 pub(crate) mod before_upgrade;
 pub(crate) mod catalog;
-mod clone_check;
+pub(crate) mod clone_check;
 pub(crate) mod commands;
 mod confirmation;
 mod default_archive;
@@ -15,41 +18,34 @@ pub(crate) mod encryption;
 mod error;
 pub(crate) mod first_backup;
 mod local;
-pub(crate) mod local_member;
 pub(crate) mod locations;
 mod machine;
-mod member_data;
 mod name;
-pub(crate) mod newest;
 mod numbers;
-pub(crate) mod point_in_time;
 mod pruning;
 mod remote;
+pub(crate) mod replay;
 mod retention;
-pub(crate) mod revision;
 pub(crate) mod scratch_member;
 mod snapshot;
 pub(crate) mod source;
 mod space;
 mod store;
 
-pub(crate) use crate::host::MemberDirs;
 pub(crate) use author::Author;
 pub(crate) use confirmation::create_confirmed;
 pub(crate) use displacement::Displacement;
 pub(crate) use drill::{LastDrill, ScratchDir, drill, last_drill, record_drill};
-pub(crate) use error::BackupError;
+pub(crate) use error::{BackupError, is_lack_of_space};
 pub(crate) use local::{LocalBackups, recorded_ca};
-pub(crate) use member_data::{
-    NewMember, RestoreOutcome, copy_aside, restore_from_backup, space_for_restore, space_to_restore,
-};
-pub(crate) use name::BackupName;
+pub(crate) use name::{BackupName, format_compact};
 pub(crate) use numbers::{LogIndex, TimeRange, UnixTime};
 pub(crate) use remote::{RemoteBackupInfo, RemoteBackups};
 #[cfg(test)]
 pub(crate) use snapshot::tests::meta as example_meta;
 pub(crate) use snapshot::{
-    BackupInfo, BackupMeta, BackupOptions, CreatedBackup, create, hash_file, list, verify, verify_if_modified,
+    BackupInfo, BackupMeta, BackupOptions, CreatedBackup, create, hash_file, list, remove_tree, verify,
+    verify_if_modified,
 };
 pub(crate) use source::{SnapshotSource, choose_source, connect};
 pub(crate) use space::check_free_space;

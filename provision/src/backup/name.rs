@@ -23,7 +23,7 @@ impl fmt::Display for BackupName {
 }
 
 /// Formats a Unix time for use in file names: `20260131T020000Z`.
-pub(super) fn format_compact(unix_seconds: u64) -> String {
+pub(crate) fn format_compact(unix_seconds: u64) -> String {
     timespec::format_utc(unix_seconds).replace(['-', ':'], "")
 }
 

@@ -6,12 +6,12 @@ use serde_json::json;
 use super::fork::Choice;
 use super::request::{Goal, Request};
 use crate::backup::ahead::Ahead;
-use crate::backup::newest::{Comparison, Found, Position, Reading, Source, SourceKind, Survey, UnreadKind};
 use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, ErrorKind, Hint, ShellCommand, rerun, shell_command};
 use crate::config::{ClusterId, StoragePrefix};
 use crate::diagnosis::{Condition, Member, Situation};
 use crate::output::{Output, StepStatus};
+use crate::survey::{Comparison, Found, Position, Reading, Source, SourceKind, Survey, UnreadKind};
 
 /// What a rebuild reads on its host.
 #[derive(Clone, Debug)]

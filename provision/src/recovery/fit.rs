@@ -11,12 +11,12 @@ use serde_json::json;
 
 use super::decision::{Decision, Way};
 use super::request::Goal;
-use crate::backup::space_to_restore;
 use crate::checks::{is_quota_too_low, sufficient_quota};
 use crate::command::{CommandError, Hint};
 use crate::config::ByteSize;
 use crate::diagnosis::Situation;
 use crate::output::{Output, StepStatus};
+use crate::recovery::data::space_to_restore;
 
 pub(super) struct Fit {
     /// Hosts before release 0.5.0 report none.

@@ -17,13 +17,13 @@ use timespec::format_utc;
 use super::decision::{Data, Decision, Way, decide, has_diverged};
 use super::request::{Goal, Request};
 use crate::backup::ahead::Ahead;
+use crate::backup::ahead::terms::{self, Moment, TermWrites};
 use crate::backup::catalog::start_of;
-use crate::backup::newest::terms::{self, Moment, TermWrites};
-use crate::backup::newest::{Comparison, Found, Source, SourceKind, UnreadKind, writes};
 use crate::command::guard::Consent;
 use crate::command::{CommandError, Hint, rerun, shell_command};
 use crate::config::ClusterId;
 use crate::diagnosis::{Condition, Member, Situation};
+use crate::survey::{Comparison, Found, Source, SourceKind, UnreadKind, writes};
 
 #[derive(Debug, Serialize)]
 pub(super) struct Fork {

@@ -13,11 +13,11 @@ use super::decision::{Decision, Way};
 use super::pipeline::Target;
 use super::request::{Goal, Request};
 use crate::backup::UnixTime;
-use crate::backup::newest::{SourceKind, UnreadKind};
 use crate::command::guard::Consent;
 use crate::command::{CommandError, Hint, rerun, shell_command};
 use crate::config::StoragePrefix;
 use crate::diagnosis::Situation;
+use crate::survey::{SourceKind, UnreadKind};
 
 /// The result of a request to the peer port of a member.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]

@@ -2,7 +2,7 @@
 //!
 //! The [`commands`] parse their arguments into a [`request::Request`], and [`pipeline`] has the one order of its steps:
 //!
-//! 1. **Survey.** The target, [`host`] or [`cluster`], observes the members and reads their data.
+//! 1. **Survey.** The target, [`host`] or [`cluster`], observes the members and reads their [`data`].
 //! 2. **Choose.** [`decision`] finds the data that continues. Between the two histories of a [`fork`], the operator
 //!    chooses.
 //! 3. **Plan.** [`plan`] lists the steps, and what they lose. [`fit`] compares the data with the disks and the quotas.
@@ -13,6 +13,7 @@
 
 mod cluster;
 pub(crate) mod commands;
+mod data;
 mod decision;
 mod fit;
 mod fork;
@@ -32,8 +33,8 @@ provision_base::command_results! {
     results::NoRebuild => ["recover", "recover-quorum", "restore"],
     results::BestHost => ["recover-quorum"],
     crate::remote::SurvivorState => ["recover-quorum"],
-    crate::backup::newest::Survey => ["recovery-step"],
-    crate::backup::newest::Source => ["recovery-step"],
+    crate::survey::Survey => ["recovery-step"],
+    crate::survey::Source => ["recovery-step"],
     results::ProbedMembers => ["recovery-step"],
     liveness::ArchiveActivity => ["recovery-step"],
     results::NoArchive => ["recovery-step"],

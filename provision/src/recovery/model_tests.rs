@@ -15,13 +15,13 @@ use super::plan::{Action, Plan};
 use super::request::{Goal, Request};
 use crate::backup::archive::{Segment, SegmentChain, SegmentChecksum};
 use crate::backup::catalog::{BaseBackup, Incarnation, RestorePlan};
-use crate::backup::newest::search::{FailedPart, ReadError, SourceReader, listed_source, search};
-use crate::backup::newest::{Ancestor, Comparison, Position, Reading, Source, SourceKind, Survey, UnreadKind};
 use crate::backup::{BackupName, LogIndex, UnixTime, example_meta};
 use crate::command::guard::Consent;
 use crate::command::shell_command;
 use crate::config::{ClusterId, StoragePrefix, quorum};
 use crate::diagnosis::{Condition, Member, MemberState, Observation, Peer, Situation};
+use crate::survey::search::{FailedPart, ReadError, SourceReader, listed_source, search};
+use crate::survey::{Ancestor, Comparison, Position, Reading, Source, SourceKind, Survey, UnreadKind};
 
 const SEEDS: u64 = 2000;
 const EVENTS: usize = 60;

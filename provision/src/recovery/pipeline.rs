@@ -11,13 +11,14 @@ use super::plan::{Plan, Step};
 use super::request::{Goal, Request};
 use super::results::{BestHost, PlanDetails, RecoveryPlan};
 use crate::backup::ahead::Ahead;
-use crate::backup::newest::{Comparison, Found, Reading, Source, free_space_hint, is_lack_of_space};
+use crate::backup::is_lack_of_space;
 use crate::command::CommandError;
 use crate::command::guard::{self, Consent, Loss};
 use crate::config::{ByteSize, StoragePrefix};
 use crate::diagnosis::{Condition, Situation};
 use crate::exit_code::Exit;
 use crate::output::Output;
+use crate::survey::{Comparison, Found, Reading, Source, free_space_hint};
 
 /// The hosts on which the pipeline runs. A target gathers and executes, but decides nothing.
 pub(super) trait Target {

@@ -6,11 +6,11 @@ use super::decision::{Data, Decision, Way};
 use super::fork::Side;
 use super::request::Goal;
 use crate::backup::ahead::Ahead;
-use crate::backup::newest::Source;
 use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, ErrorKind};
 use crate::diagnosis::{Condition, Member, Situation};
 use crate::output::{Output, StepStatus};
+use crate::survey::Source;
 
 const SAVE_KEYS: &str = "save the keys of the history that is given up, in the backup directory";
 

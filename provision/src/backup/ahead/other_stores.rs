@@ -2,8 +2,7 @@
 
 use super::{Ahead, Records, adopt_decision, server_start};
 use crate::backup::BackupError;
-use crate::backup::catalog::{BackupRepository, successor};
-use crate::backup::newest::began_after;
+use crate::backup::catalog::{BackupRepository, began_after, successor};
 use crate::client::{LogPosition, MemberClient};
 use crate::config::Spec;
 

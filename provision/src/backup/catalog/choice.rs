@@ -3,9 +3,11 @@
 //! "Which backup is restored" in `docs/concepts/incarnations.md` has these rules for operators.
 
 use super::{Incarnation, Lineage};
-use crate::backup::revision::BUMP_MIN;
 use crate::backup::{BackupMeta, UnixTime};
 use crate::command::{Hint, shell_command};
+
+/// A restore raises the revision by this step if it cannot use the time: a week at 1,500 writes a second.
+pub(crate) const BUMP_MIN: u64 = 1_000_000_000;
 
 impl Incarnation {
     /// The cluster's name; backups from before release 0.1.0 have none.

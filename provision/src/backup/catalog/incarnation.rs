@@ -65,6 +65,18 @@ pub(crate) fn start_of(incarnation: u64) -> UnixTime {
     UnixTime(incarnation >> 32)
 }
 
+/// Whether indexes and revisions of both can be compared. etcd and earlier releases report no incarnation.
+pub(crate) fn is_same_log(first: StoragePrefix, second: StoragePrefix) -> bool {
+    let incarnations = first.incarnation.zip(second.incarnation);
+    first.cluster == second.cluster && incarnations.is_none_or(|(first, second)| first == second)
+}
+
+/// Whether the incarnation `first` is known to have begun after `second`.
+pub(crate) fn began_after(first: StoragePrefix, second: StoragePrefix) -> bool {
+    let incarnations = first.incarnation.zip(second.incarnation);
+    incarnations.is_some_and(|(first, second)| start_of(first) > start_of(second))
+}
+
 impl Incarnation {
     pub(crate) fn new(
         id: StoragePrefix,

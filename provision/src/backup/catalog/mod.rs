@@ -19,10 +19,12 @@ mod tests;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-pub(crate) use choice::{candidates, describe, replacement_hints, rivals, successor};
+pub(crate) use choice::{BUMP_MIN, candidates, describe, replacement_hints, rivals, successor};
 pub(crate) use copies::CloneSign;
 pub(crate) use host::{HostIdentity, forget_incarnations, record_incarnation, recorded_incarnations};
-pub(crate) use incarnation::{BaseBackup, Incarnation, OVERLAP_MAX, UnusableBackup, start_of};
+pub(crate) use incarnation::{
+    BaseBackup, Incarnation, OVERLAP_MAX, UnusableBackup, began_after, is_same_log, start_of,
+};
 pub(crate) use ownership::{Division, Owner, Place};
 pub(crate) use restore_plan::{RestorePlan, Unrestorable};
 

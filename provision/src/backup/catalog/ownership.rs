@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::incarnation::{OVERLAP_MAX, start_of};
 use super::{HostIdentity, Incarnation};
+use crate::backup::catalog::is_same_log;
 use crate::backup::machine::Move;
-use crate::backup::newest::is_same_log;
 use crate::backup::{BackupInfo, BackupMeta, UnixTime};
 use crate::config::StoragePrefix;
 

@@ -4,9 +4,8 @@ use timespec::timeline::ClockId;
 
 use super::super::archive::Segment;
 use super::super::name::BackupName;
-use super::super::revision::BUMP_MIN;
 use super::super::snapshot::tests::meta;
-use super::*;
+use super::{BUMP_MIN, *};
 use crate::backup::LogIndex;
 use crate::backup::numbers::to_seconds;
 use crate::config::{ClusterId, StoragePrefix};

@@ -9,7 +9,7 @@ use crate::backup::UnixTime;
 use crate::backup::catalog::Unrestorable;
 use crate::backup::locations::BackupDirArguments;
 use crate::backup::numbers::to_seconds;
-use crate::backup::point_in_time::{Recovery, RestoreTarget};
+use crate::backup::replay::{Recovery, RestoreTarget};
 use crate::backup::{self, BackupError, BackupMeta, LastDrill, RemoteBackupInfo, RemoteBackups, ScratchDir};
 use crate::client::MemberAddress;
 use crate::clock::{self, Deadline};

@@ -11,7 +11,7 @@ use crate::backup::UnixTime;
 use crate::backup::archive::Segment;
 use crate::backup::catalog::{Lineage, RestorePlan};
 use crate::backup::locations::BackupDirArguments;
-use crate::backup::point_in_time::{BackupSelection, Recovery, parse_time};
+use crate::backup::replay::{BackupSelection, Recovery, parse_time};
 use crate::clock::Deadline;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::Spec;

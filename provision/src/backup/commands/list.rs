@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::backup::catalog::{Incarnation, Lineage};
 use crate::backup::locations::{BackupDirArguments, remote_of};
-use crate::backup::point_in_time::{BackupSelection, Recovery};
+use crate::backup::replay::{BackupSelection, Recovery};
 use crate::backup::{self, BackupInfo, RemoteBackupInfo, RemoteBackups};
 use crate::command::{CommandError, ErrorKind};
 use crate::config::{ByteSize, Spec, StoragePrefix};

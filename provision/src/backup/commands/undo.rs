@@ -6,7 +6,7 @@ use provision_base::text::shell_word;
 use crate::backup::BackupError;
 use crate::backup::UnixTime;
 use crate::backup::locations::BackupDirArguments;
-use crate::backup::point_in_time::{BackupSelection, Recovery, RestoreTarget, parse_time};
+use crate::backup::replay::{BackupSelection, Recovery, RestoreTarget, parse_time};
 use crate::client::MemberAddress;
 use crate::clock::Deadline;
 use crate::command::CommandError;

@@ -106,7 +106,7 @@ pub(super) fn file_names(dir: &Path) -> Result<Vec<String>, BackupError> {
 }
 
 /// Removes a directory with its content; does nothing if it does not exist.
-pub(super) fn remove_tree(path: &Path) -> Result<(), BackupError> {
+pub(crate) fn remove_tree(path: &Path) -> Result<(), BackupError> {
     match std::fs::remove_dir_all(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => Ok(removed.map_err(file_error("remove", path.display()))?),

@@ -4,7 +4,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::adoption;
-use crate::backup::newest::Survey;
 use crate::checks::has_data;
 use crate::client::access::AccessState;
 use crate::client::{MemberAddress, MemberClient, MemberError};
@@ -23,6 +22,7 @@ use crate::output::Output;
 use crate::pki::{self, PkiInventory, TrustedCas};
 use crate::remote::PROTOCOL;
 use crate::setup::observe::server_check;
+use crate::survey::Survey;
 use crate::{clock, paths};
 
 /// How long a running member may take to find its leader: it may have just started, or an election may be under way.

@@ -1,11 +1,11 @@
 //! The requests that replace the steps of a recovery which a host lacks. An outage is no time for an upgrade.
 
 use super::Release;
-use crate::backup::newest::{Position, Reading, Source, SourceKind, Survey, UnreadKind};
 use crate::command::{CommandError, Hint};
 use crate::config::StoragePrefix;
 use crate::deploy::observe::Host;
 use crate::remote::{Outcome, RecoveryStep, SurvivorState};
+use crate::survey::{Position, Reading, Source, SourceKind, Survey, UnreadKind};
 
 /// Release 0.3.0 cannot compare its member with the listings.
 pub(crate) fn possible_reading(host: &Host, wanted: Reading) -> Reading {

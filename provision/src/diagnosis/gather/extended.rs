@@ -9,7 +9,6 @@ use super::{Observer, ReadErrors, Scope, drift, evidence, join};
 use crate::backup::BackupError;
 use crate::backup::ahead::{self, Ahead};
 use crate::backup::catalog::{BackupRepository, CloneSign, HostIdentity};
-use crate::backup::newest::EarlierStore;
 use crate::command::Failure;
 use crate::config::{Cluster, Spec};
 use crate::diagnosis::DiskLoss;
@@ -23,6 +22,7 @@ use crate::invocation::prepare::{WhenMissing, prepare};
 use crate::output::Output;
 use crate::pki::{self, PkiInventory};
 use crate::setup::observe::{store, unit_overrides};
+use crate::survey::EarlierStore;
 use crate::{clock, paths};
 
 /// The timeout for the first response of the bucket.

@@ -9,7 +9,7 @@ use nix::unistd::User;
 use provision_base::image_release::ImageRelease;
 
 use super::{Observer, ReadErrors, file_access};
-use crate::backup::{BackupError, LastDrill, LocalBackups, MemberDirs};
+use crate::backup::{BackupError, LastDrill, LocalBackups};
 use crate::client::contact::own_peer;
 use crate::command::Failure;
 use crate::config::{AbsolutePath, ByteSize, ClientEntry, Cluster, Spec, TlsMode, shared_ca_risk};
@@ -27,7 +27,7 @@ use crate::host::maintenance::RunHistory;
 use crate::host::network::addresses::missing_address;
 use crate::host::os_update::kernel_fallback;
 use crate::host::systemd::UnitReport;
-use crate::host::{can_format_data_disk, is_data_disk_unmounted, maintenance, systemd};
+use crate::host::{MemberDirs, can_format_data_disk, is_data_disk_unmounted, maintenance, systemd};
 use crate::membership::repair::LastRepair;
 use crate::pki::expiry::first_to_expire;
 use crate::pki::{ApplicationDir, CertDir, CertificateStatus, ProblemKind, recorded_clock_jump};

@@ -17,14 +17,13 @@ use std::time::Duration;
 pub(crate) use self::members::{ObservedPeer, observe_peer};
 use super::evidence::Verdict;
 use super::{Condition, Observation};
-use crate::backup::MemberDirs;
 use crate::checks::{DataState, data_state};
 use crate::client::net::{NoResponse, Reason};
 use crate::command::CommandError;
 use crate::config::{Spec, Stage};
 use crate::host::facts::recorded_state;
 use crate::host::records::state::State;
-use crate::host::{RealHost, systemd};
+use crate::host::{MemberDirs, RealHost, systemd};
 use crate::invocation::arguments::GlobalArguments;
 use crate::paths::SERVER_UNIT;
 

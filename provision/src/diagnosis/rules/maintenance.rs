@@ -4,7 +4,7 @@ use std::path::Path;
 
 use provision_base::text::pluralize;
 
-use crate::backup::newest::is_lack_of_space;
+use crate::backup::is_lack_of_space;
 use crate::command::{Hint, ShellCommand, shell_command};
 use crate::desired::{ARCHIVE_UNIT, BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER, REPAIR_TIMER};
 use crate::diagnosis::observation::{Backups, Cure, Drift, Unit};

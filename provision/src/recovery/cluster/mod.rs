@@ -13,7 +13,6 @@ use super::plan::{Action, Plan, Step};
 use super::request::{Goal, Request};
 use super::results::{PlanDetails, ProbedMembers};
 use crate::backup::ahead::Ahead;
-use crate::backup::newest::{Comparison, Reading, Source, Survey, UnreadKind};
 use crate::client::parallel_map;
 use crate::command::guard::Consent;
 use crate::command::{CommandError, rerun};
@@ -27,6 +26,7 @@ use crate::diagnosis::{Condition, Situation};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 use crate::remote::{RecoveryStep, Script};
+use crate::survey::{Comparison, Reading, Source, Survey, UnreadKind};
 
 #[derive(PartialEq)]
 pub(super) enum Task {

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use super::Cluster;
 use crate::backup::BackupName;
-use crate::backup::newest::{Comparison, Survey};
 use crate::clock;
 use crate::command::guard::Consent;
 use crate::command::{CommandError, Hint, rerun};
@@ -13,6 +12,7 @@ use crate::deploy::earlier_releases::Release;
 use crate::deploy::observe::Host;
 use crate::recovery::decision::Stored;
 use crate::recovery::host::stored::RestorePreview;
+use crate::survey::{Comparison, Survey};
 
 /// What `--restore` names.
 #[derive(Debug, PartialEq, Eq)]

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde_json::json;
 
-use crate::backup::newest::{Comparison, Reading};
 use crate::cluster_file::ClusterFile;
 use crate::command::guard::Consent;
 use crate::command::{CommandError, shell_command};
@@ -26,6 +25,7 @@ use crate::recovery::host::units::Locks;
 use crate::recovery::pipeline;
 use crate::recovery::request::{Goal, Request};
 use crate::remote::SurvivorState;
+use crate::survey::{Comparison, Reading};
 
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArguments {

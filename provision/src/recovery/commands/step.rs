@@ -3,7 +3,6 @@
 use clap::Args;
 
 use crate::backup::ahead;
-use crate::backup::newest::Reading;
 use crate::command::CommandError;
 use crate::config::StoragePrefix;
 use crate::exit_code::Exit;
@@ -15,6 +14,7 @@ use crate::recovery::host::units::{self, Locks};
 use crate::recovery::liveness::{Response, Watch};
 use crate::recovery::results::{NoArchive, ProbedMembers};
 use crate::remote::RecoveryStep;
+use crate::survey::Reading;
 
 #[derive(Debug, Args)]
 pub(crate) struct StepArguments {

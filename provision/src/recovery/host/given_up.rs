@@ -7,12 +7,13 @@ use serde_json::json;
 use super::rebuild::Rebuild;
 use crate::backup::ahead::{self, Records};
 use crate::backup::catalog::HostIdentity;
-use crate::backup::newest::{Reading, SelectedSnapshot};
 use crate::clock;
 use crate::command::{CommandError, shell_command};
 use crate::config::StoragePrefix;
 use crate::host::{file_error, sync_parent};
 use crate::output::StepStatus;
+use crate::recovery::data::SelectedSnapshot;
+use crate::survey::Reading;
 
 const PHASE: &str = "recover";
 

@@ -27,7 +27,6 @@ use super::request::{Goal, Request};
 use super::results::{NoRebuild, PlanDetails, RebuiltMember};
 use crate::backup::ahead::Ahead;
 use crate::backup::first_backup;
-use crate::backup::newest::{Comparison, Reading, Source};
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{ByteSize, StoragePrefix, exposure};
 use crate::deploy::converge::RESTART_CLIENTS;
@@ -37,6 +36,7 @@ use crate::invocation::arguments::GlobalArguments;
 use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::output::StepStatus;
 use crate::pki;
+use crate::survey::{Comparison, Reading, Source};
 
 pub(super) struct ThisHost<'a> {
     global: &'a GlobalArguments,

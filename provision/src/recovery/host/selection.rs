@@ -6,14 +6,15 @@ use clap::Args;
 
 use super::rebuild::Rebuild;
 use crate::backup::locations::remote_of;
-use crate::backup::newest::reader::HostReader;
-use crate::backup::newest::{Position, SelectedSnapshot, Survey};
-use crate::backup::point_in_time::{BackupSelection, Recovery, RestoreTarget};
+use crate::backup::replay::{BackupSelection, Recovery, RestoreTarget};
 use crate::backup::{self, BackupError, BackupMeta};
 use crate::clock::Deadline;
 use crate::command::{CommandError, Hint};
 use crate::config::StoragePrefix;
 use crate::host::ServerTool;
+use crate::recovery::data::SelectedSnapshot;
+use crate::recovery::data::reader::HostReader;
+use crate::survey::{Position, Survey};
 
 #[derive(Debug, Args)]
 pub(crate) struct SourceArguments {

@@ -7,11 +7,12 @@ use serde::{Deserialize, Serialize};
 use super::rebuild::Rebuild;
 use super::selection::SourceArguments;
 use super::survey::HostData;
-use crate::backup::newest::search::listed_source;
-use crate::backup::newest::{Comparison, Found, Position, SelectedSnapshot, Source, SourceKind, Survey};
 use crate::command::CommandError;
 use crate::config::{ClusterId, StoragePrefix};
+use crate::recovery::data::SelectedSnapshot;
 use crate::recovery::decision::Stored;
+use crate::survey::search::listed_source;
+use crate::survey::{Comparison, Found, Position, Source, SourceKind, Survey};
 
 /// The result of `provision restore --plan`, which `provision deploy --restore` reads.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]

@@ -1,16 +1,17 @@
 //! Reads the data of this host: its member, its backups, the log archive and the bucket.
 
 use super::rebuild::Rebuild;
-use crate::backup::ahead::{self, Ahead, Records};
-use crate::backup::newest::reader::{HostReader, require_space_to_read};
-use crate::backup::newest::{Reading, SelectedSnapshot, Source, Survey, UnreadKind, is_lack_of_space, search, terms};
-use crate::backup::point_in_time::{BackupSelection, Recovery};
-use crate::backup::{BackupMeta, RemoteBackups, space_for_restore};
+use crate::backup::ahead::{self, Ahead, Records, terms};
+use crate::backup::replay::{BackupSelection, Recovery};
+use crate::backup::{BackupMeta, RemoteBackups, is_lack_of_space};
 use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Spec, StoragePrefix};
 use crate::host::is_data_disk_unmounted;
 use crate::host::records::state_file;
+use crate::recovery::data::reader::{HostReader, require_space_to_read};
+use crate::recovery::data::{SelectedSnapshot, space_for_restore};
+use crate::survey::{Reading, Source, Survey, UnreadKind, search};
 
 /// A survey of this host, with a snapshot of its newest source. Only one may exist at a time, because all use the same
 /// scratch directory.

@@ -3,7 +3,6 @@
 
 use std::path::PathBuf;
 
-use crate::backup::newest::EarlierStore;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::config::{Cluster, Stage};
 use crate::host::{Entry, disk_steps, is_data_disk_unmounted};
@@ -11,6 +10,7 @@ use crate::invocation::prepare::PreparedTarget;
 use crate::output::Output;
 use crate::paths;
 use crate::setup::founding;
+use crate::survey::EarlierStore;
 
 /// Whether the host has a database or a log. The server itself refuses to start with only one of them.
 pub(crate) fn exists(prepared: &PreparedTarget) -> bool {

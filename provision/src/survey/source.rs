@@ -8,10 +8,10 @@ use provision_base::text::pluralize;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::terms::TermWrites;
-use crate::backup::ahead::Ahead;
-use crate::backup::catalog::start_of;
-use crate::command::Hint;
+use crate::backup::ahead::terms::TermWrites;
+use crate::backup::ahead::{Ahead, Stored};
+use crate::backup::catalog::{began_after, is_same_log};
+use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::{ClusterId, StoragePrefix};
 
 /// What a survey covers.
@@ -134,18 +134,6 @@ pub(crate) enum Extent {
     Revision(StoragePrefix, u64),
 }
 
-/// Whether indexes and revisions of both can be compared. etcd and earlier releases report no incarnation.
-pub(crate) fn is_same_log(first: StoragePrefix, second: StoragePrefix) -> bool {
-    let incarnations = first.incarnation.zip(second.incarnation);
-    first.cluster == second.cluster && incarnations.is_none_or(|(first, second)| first == second)
-}
-
-/// Whether the incarnation `first` is known to have begun after `second`.
-pub(crate) fn began_after(first: StoragePrefix, second: StoragePrefix) -> bool {
-    let incarnations = first.incarnation.zip(second.incarnation);
-    incarnations.is_some_and(|(first, second)| start_of(first) > start_of(second))
-}
-
 impl Survey {
     /// The survey of a host that cannot be read at all.
     pub(crate) fn unread_member(kind: UnreadKind, why: String) -> Survey {
@@ -257,15 +245,43 @@ impl Unread {
     }
 }
 
-/// Whether `text` gives a lack of space as the reason for a failure. The server's tools, the records of drills and hosts of
-/// earlier releases report that only as text.
-pub(crate) fn is_lack_of_space(text: &str) -> bool {
-    let is_errno = |errno| text.contains(&format!("(os error {errno})"));
-    text.contains(crate::backup::error::LACK_OF_SPACE)
-        || text.contains("No space left on device")
-        || [nix::libc::ENOSPC, nix::libc::EDQUOT].into_iter().any(is_errno)
-}
-
 pub(crate) fn writes(count: u64) -> String {
     pluralize(count as usize, "write")
+}
+
+impl Ahead {
+    /// Whether `source` is this data. Two histories use the same indexes, so a higher one proves nothing.
+    pub(crate) fn is_in(&self, source: &Source) -> bool {
+        if let Stored::Unreadable { .. } = self.stored {
+            return false;
+        }
+        let is_same_end = source.position.index == self.index || Some(source.position.revision) == self.revision;
+        let has_one_history = self.origin != self.serving;
+        source.kind != SourceKind::Member && source.origin == self.origin && (is_same_end || has_one_history)
+    }
+
+    /// Whether `source`, which was read from [`Ahead::history`], reaches the end of this data.
+    pub(crate) fn is_reached_by(&self, source: &Source) -> bool {
+        match self.stored {
+            Stored::Backup { .. } => Some(source.position.revision) >= self.revision,
+            Stored::Archive { .. } => source.position.index >= self.index,
+            Stored::Unreadable { .. } => false,
+        }
+    }
+}
+
+impl Survey {
+    /// Records why the backups could not be searched. Another host, or the member, may still have the data.
+    pub(crate) fn add_failure(&mut self, description: &str, error: &CommandError) {
+        if matches!(error.kind(), ErrorKind::Usage | ErrorKind::RefusedForSafety) {
+            self.ambiguity = Some((error.cause().to_string(), error.hints().to_vec()));
+        } else {
+            self.unread.push(Unread {
+                kind: UnreadKind::Stored,
+                description: description.to_owned(),
+                why: error.to_string(),
+                extent: Extent::Unknown,
+            });
+        }
+    }
 }

@@ -2,20 +2,21 @@
 
 use std::path::{Path, PathBuf};
 
-use super::search::{self, ARCHIVE, FailedPart, ReadError, SourceReader};
-use super::source::{began_after, is_same_log};
-use super::{Extent, Position, Reading, SelectedSnapshot, Source, SourceKind, Survey, Unread, UnreadKind, terms};
+use super::SelectedSnapshot;
+use crate::backup::ahead::terms;
 use crate::backup::archive::{DownloadError, Segment};
-use crate::backup::catalog::{self, Incarnation, RestorePlan};
-use crate::backup::local_member::LocalMember;
-use crate::backup::point_in_time::{BackupSelection, Recovery};
-use crate::backup::{BackupError, BackupMeta, MemberDirs, ScratchDir, check_free_space};
+use crate::backup::catalog::{self, Incarnation, RestorePlan, began_after, is_same_log};
+use crate::backup::replay::{BackupSelection, Recovery};
+use crate::backup::{BackupError, BackupMeta, ScratchDir, check_free_space};
 use crate::clock::Deadline;
-use crate::command::{CommandError, ErrorKind, Failure};
+use crate::command::{CommandError, Failure};
 use crate::config::{ByteSize, ClusterId, StoragePrefix};
 use crate::host::records::state_file;
 use crate::host::server::server_tool::{ExportSummary, ExportWith};
-use crate::host::{LogSources, file_error, server_damage, tree_bytes};
+use crate::host::{LogSources, MemberDirs, file_error, server_damage, tree_bytes};
+use crate::recovery::data::local_member::LocalMember;
+use crate::survey::search::{self, ARCHIVE, FailedPart, ReadError, SourceReader};
+use crate::survey::{Extent, Position, Reading, Source, SourceKind, Survey, Unread, UnreadKind};
 
 const PHASE: &str = "compare";
 /// A running member may write while its files are copied, so one bad copy does not prove damage.
@@ -494,21 +495,5 @@ fn archive_error(error: impl Into<DownloadError>) -> ReadError {
     ReadError {
         part: segment.map_or(FailedPart::Archive, FailedPart::Segment),
         why: cause.to_string(),
-    }
-}
-
-impl Survey {
-    /// Records why the backups could not be searched. Another host, or the member, may still have the data.
-    pub(crate) fn add_failure(&mut self, description: &str, error: &CommandError) {
-        if matches!(error.kind(), ErrorKind::Usage | ErrorKind::RefusedForSafety) {
-            self.ambiguity = Some((error.cause().to_string(), error.hints().to_vec()));
-        } else {
-            self.unread.push(Unread {
-                kind: UnreadKind::Stored,
-                description: description.to_owned(),
-                why: error.to_string(),
-                extent: Extent::Unknown,
-            });
-        }
     }
 }

@@ -125,7 +125,7 @@ pub(crate) fn search(
     }
 }
 
-pub(super) fn unusable_backups(incarnation: &Incarnation) -> impl Iterator<Item = Unread> {
+pub(crate) fn unusable_backups(incarnation: &Incarnation) -> impl Iterator<Item = Unread> {
     incarnation.unusable.iter().map(|backup| Unread {
         kind: UnreadKind::Stored,
         description: format!("the backup {}", backup.name),

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use super::Position;
-use crate::backup::point_in_time::Recovery;
+use crate::backup::replay::Recovery;
 use crate::backup::{BackupMeta, ScratchDir};
 use crate::clock::Deadline;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::StoragePrefix;
+use crate::survey::Position;
 
 /// A verified snapshot.
 pub(crate) struct SelectedSnapshot {

@@ -1,5 +1,5 @@
-//! Point-in-time recovery: selects the cluster, the base backup and the log segments for a target time, and builds a
-//! snapshot of the data at that time.
+//! Selects the cluster, the base backup and the log segments for a target time, and builds a snapshot of the data at that
+//! time. Drills, `backup history`, `backup undo` and restores read the stored data this way.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -6,10 +6,8 @@
 
 use std::time::Duration;
 
-use super::catalog::{BackupRepository, Incarnation};
+use crate::backup::catalog::{BUMP_MIN, BackupRepository, Incarnation};
 
-/// The step if the time cannot be used: a week at 1,500 writes a second.
-pub(crate) const BUMP_MIN: u64 = 1_000_000_000;
 /// lua-cjson, which APISIX uses, writes 14 significant digits, and so rounds revisions from here on.
 const EXACT_LIMIT: u64 = 100_000_000_000_000;
 /// The Unix time of tick 0: 2026-01-01T00:00:00Z.

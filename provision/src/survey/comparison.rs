@@ -5,8 +5,10 @@ use std::cmp::Reverse;
 use provision_base::text::align_columns;
 use serde_json::json;
 
-use super::source::{began_after, is_lack_of_space, is_same_log, writes};
+use super::source::writes;
 use super::{Ancestor, Extent, Source, SourceKind, Survey, Unread, UnreadKind};
+use crate::backup::catalog::{began_after, is_same_log};
+use crate::backup::is_lack_of_space;
 use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, Hint, rerun, shell_command};
 use crate::config::StoragePrefix;
@@ -291,8 +293,8 @@ fn describe_unread(host: &str, unread: &Unread) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::newest::Position;
     use crate::config::ClusterId;
+    use crate::survey::Position;
 
     fn member(host: &str, position: Position) -> (String, Survey) {
         let origin = StoragePrefix {

@@ -4,10 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::check_free_space;
-use super::name::format_compact;
-use super::snapshot::remove_tree;
-use super::{Author, BackupError};
+use crate::backup::{Author, BackupError, check_free_space, format_compact, remove_tree};
 use crate::clock::{self, Deadline};
 use crate::config::{ByteSize, ClusterId, MemberId, cluster_id_from_flags};
 use crate::desired::DirKind;
