@@ -12,7 +12,7 @@ use crate::config::load::CONFIG_BYTES_MAX;
 use crate::exit_code::Exit;
 use crate::host::systemd::is_run_by_unit;
 use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
-use crate::invocation::prepare::ignores_edits;
+use crate::invocation::prepare::{IGNORED_EDITS_NOTE, ignores_edits};
 use crate::output::Output;
 
 /// A parsed command line, with the properties of its command.
@@ -134,8 +134,9 @@ impl<'a> Invocation<'a> {
     /// An operator who has just edited the configuration may expect this command to use the new values.
     pub(super) fn mention_ignored_edits(&self, global: &GlobalArguments, output: &Output) {
         let is_for_this_host = self.properties.config.is_some() && self.cluster_file().is_none();
-        if is_for_this_host && !is_run_by_unit() && ignores_edits(global) {
-            output.progress("Using the applied configuration. To see the edits that are not applied: provision plan");
+        let reads_both_itself = self.properties.command_and_flag().0 == "status";
+        if is_for_this_host && !reads_both_itself && !is_run_by_unit() && ignores_edits(global) {
+            output.progress(IGNORED_EDITS_NOTE);
         }
     }
 

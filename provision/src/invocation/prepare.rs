@@ -17,6 +17,7 @@ use crate::invocation::arguments::{ConfigVersion, GlobalArguments, is_staged_by_
 use crate::paths;
 
 /// A configuration and its text.
+#[derive(Clone)]
 pub(crate) struct Configuration {
     pub(crate) spec: Spec,
     pub(crate) text: String,
@@ -105,15 +106,24 @@ pub(crate) fn configuration(
     global: &GlobalArguments,
     when_missing: WhenMissing,
 ) -> Result<Configuration, CommandError> {
+    let edited = || edited_configuration(global, when_missing);
+    select(global, || applied_configuration(global), edited)
+}
+
+fn select(
+    global: &GlobalArguments,
+    applied: impl FnOnce() -> Result<Option<Configuration>, CommandError>,
+    edited: impl FnOnce() -> Result<Configuration, CommandError>,
+) -> Result<Configuration, CommandError> {
     if reads_applied(global) {
-        if let Some(applied) = applied_configuration(global)? {
+        if let Some(applied) = applied()? {
             return Ok(applied);
         }
         if let Some(presumed) = presumed_configuration(global)? {
             return Ok(presumed);
         }
     }
-    edited_configuration(global, when_missing)
+    edited()
 }
 
 fn reads_applied(global: &GlobalArguments) -> bool {
@@ -172,12 +182,55 @@ pub(crate) fn presumed_configuration(global: &GlobalArguments) -> Result<Option<
     layered_above(global, below, name, text).map(Some)
 }
 
-/// Whether the command works with applied settings that the operator has edited since.
+/// The applied and the edited configuration, each read once, for a command that compares them.
+#[derive(Clone)]
+pub(crate) struct Configurations {
+    pub(crate) global: GlobalArguments,
+    /// The one with which the command works.
+    pub(crate) selected: Result<Configuration, CommandError>,
+    pub(crate) edited: Result<Configuration, CommandError>,
+    applied: Option<Configuration>,
+}
+
+impl Configurations {
+    pub(crate) fn read(global: &GlobalArguments) -> Configurations {
+        let applied = applied_configuration(global);
+        let edited = edited_configuration(global, WhenMissing::Refuse);
+        Configurations {
+            global: global.clone(),
+            selected: select(global, || applied.clone(), || edited.clone()),
+            edited,
+            applied: applied.ok().flatten(),
+        }
+    }
+
+    pub(crate) fn is_applied_selected(&self) -> bool {
+        matches!(&self.selected, Ok(selected) if selected.version == ConfigVersion::Applied)
+    }
+
+    /// Whether the selected and the edited configuration are valid, and have the same settings.
+    pub(crate) fn agree(&self) -> bool {
+        matches!((&self.selected, &self.edited), (Ok(selected), Ok(edited)) if selected.spec == edited.spec)
+    }
+
+    /// Whether the command works with applied settings that the operator has edited since.
+    pub(crate) fn ignores_edits(&self) -> bool {
+        self.is_applied_selected() && !self.agree()
+    }
+
+    /// Like [`prepare`], for one of these configurations.
+    pub(crate) fn prepare(&self, wanted: &Result<Configuration, CommandError>) -> Result<PreparedTarget, CommandError> {
+        PreparedTarget::with_applied(&self.global, wanted.clone()?, self.applied.clone())
+    }
+}
+
+/// For an operator who has just edited the configuration, and may expect a command to use the new values.
+pub(crate) const IGNORED_EDITS_NOTE: &str =
+    "Using the applied configuration. To see the edits that are not applied: provision plan";
+
+/// [`Configurations::ignores_edits`], for a command that does not compare them itself.
 pub(crate) fn ignores_edits(global: &GlobalArguments) -> bool {
-    let is_edited = |applied: Configuration| {
-        !edited_configuration(global, WhenMissing::Refuse).is_ok_and(|edited| edited.spec == applied.spec)
-    };
-    reads_applied(global) && applied_configuration(global).ok().flatten().is_some_and(is_edited)
+    reads_applied(global) && Configurations::read(global).ignores_edits()
 }
 
 /// Reads enough of a file for [`config::text`] to refuse one that is too large.
@@ -341,7 +394,15 @@ impl PreparedTarget {
     /// Like [`prepare`], with a configuration that need not be in the target yet.
     pub(crate) fn gather(
         global: &GlobalArguments,
+        configuration: Configuration,
+    ) -> Result<PreparedTarget, CommandError> {
+        PreparedTarget::with_applied(global, configuration, applied_configuration(global).ok().flatten())
+    }
+
+    fn with_applied(
+        global: &GlobalArguments,
         mut configuration: Configuration,
+        applied: Option<Configuration>,
     ) -> Result<PreparedTarget, CommandError> {
         let host = RealHost::open(global.root.as_deref())?;
         let desired = configuration.desired(&host)?;
@@ -351,7 +412,7 @@ impl PreparedTarget {
             desired,
             facts,
             configuration,
-            applied: applied_configuration(global).ok().flatten(),
+            applied,
         })
     }
 

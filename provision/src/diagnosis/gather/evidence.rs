@@ -1,61 +1,38 @@
-//! Gathers the [`Evidence`] for the claims behind "Healthy".
+//! Gathers the evidence for the claims behind "Healthy".
 
 use std::time::Duration;
 
-use super::{ACCEPT_TIMEOUT, Observer, TIMEOUT, file_access, join};
-use crate::applications::single_host;
+use super::{ACCEPT_TIMEOUT, TIMEOUT};
+use crate::applications::{ManagedUser, single_host};
 use crate::client::net::Timeouts;
 use crate::client::{MemberAddress, MemberClient, MemberError, holder};
+use crate::cluster_file::history::{self, History};
 use crate::command::CommandError;
 use crate::config::{ClientEntry, Host, HttpUrl, Spec};
-use crate::diagnosis::evidence::{Access, Evidence, Verdict};
+use crate::diagnosis::evidence::{Access, Verdict};
 use crate::diagnosis::observation::Observed;
 use crate::diagnosis::rules::CRASH_WINDOW;
 use crate::host::files::lock;
 use crate::host::network::addresses::missing_address;
-use crate::host::systemd;
+use crate::host::records::state_file;
+use crate::host::{HostError, systemd};
 use crate::paths::{self, SERVER_UNIT};
 use crate::pki;
 
 /// The default timeout of etcd's clients.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The caller lists the bucket, so its parts are left empty.
-pub(super) fn observe(observer: Observer<'_>, server_process: Option<u32>) -> Evidence {
-    let of_host = || {
-        let crashes = systemd::recent_crashes(SERVER_UNIT, CRASH_WINDOW);
-        let denied = file_access::denied_paths(observer, server_process);
-        (
-            crashes.map_err(|error| error.to_string()),
-            denied.map_err(|error| error.to_string()),
-        )
-    };
-    let ((commit, access), (of_host, operation)) = join(
-        || ask_member(observer.spec),
-        || {
-            join(
-                || systemd::is_running().then(of_host),
-                || operation_on_host(server_process).or_else(|| operation_on_cluster(observer.spec)),
-            )
-        },
-    );
-    let (crashes, denied) = of_host.unzip();
-    let untried_drop_in =
-        systemd::is_running().then(|| file_access::untried_drop_in().map_err(|error| error.to_string()));
-    Evidence {
-        commit,
-        crashes,
-        denied,
-        untried_drop_in,
-        access,
-        operation,
-        is_in_bucket: None,
-        other_store: None,
-        clone_sign: None,
-    }
+pub(super) fn crashes() -> Observed<usize> {
+    systemd::recent_crashes(SERVER_UNIT, CRASH_WINDOW).map_err(|error| error.to_string())
 }
 
-fn ask_member(spec: &Spec) -> (Verdict, Observed<Access>) {
+/// The users of the cluster's file, which only the record of the deployments has.
+pub(super) fn deployed_users() -> Result<Option<Vec<ManagedUser>>, HostError> {
+    Ok(state_file::read::<History>(history::PATH.as_ref())?.and_then(|history| history.users()))
+}
+
+/// Whether the member commits an entry, and whom it lets in.
+pub(super) fn ask_member(spec: &Spec, deployed: Option<Vec<ManagedUser>>) -> (Verdict, Observed<Access>) {
     let mut client = match connect_to_voter(spec) {
         Ok(client) => client,
         Err(why) => return (Verdict::Unknown(why.clone()), Err(why)),
@@ -69,7 +46,14 @@ fn ask_member(spec: &Spec) -> (Verdict, Observed<Access>) {
         }
         Err(error) => Verdict::Unknown(error.to_string()),
     };
-    (commit, access(spec, &mut client).map_err(|error| error.to_string()))
+    (
+        commit,
+        access(spec, &mut client, deployed).map_err(|error| error.to_string()),
+    )
+}
+
+pub(super) fn operation(spec: &Spec, server_process: Option<u32>) -> Option<String> {
+    operation_on_host(server_process).or_else(|| operation_on_cluster(spec))
 }
 
 fn operation_on_host(server_process: Option<u32>) -> Option<String> {
@@ -119,13 +103,13 @@ fn is_unavailable(error: &MemberError) -> bool {
     )
 }
 
-fn access(spec: &Spec, client: &mut MemberClient) -> Result<Access, CommandError> {
+fn access(spec: &Spec, client: &mut MemberClient, deployed: Option<Vec<ManagedUser>>) -> Result<Access, CommandError> {
     let seen = client.conditions()?.certificates;
     Ok(Access {
         state: client.access()?,
         connecting: seen.into_iter().map(|certificate| certificate.name).collect(),
         configured: spec.clients.iter().map(ClientEntry::user).collect(),
-        deployed: None,
+        deployed,
         revoked: crate::applications::recorded_on_host(spec)?.revoked,
         requires_users: spec.requires_users(),
         has_plain_port: spec.keeps_plain_port(),

@@ -6,9 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::unistd::User;
-use provision_base::image_release::ImageRelease;
 
-use super::{Observer, ReadErrors, file_access};
+use super::{Observer, ReadErrors};
 use crate::backup::{BackupError, LastDrill, LocalBackups};
 use crate::client::contact::own_peer;
 use crate::command::Failure;
@@ -16,84 +15,38 @@ use crate::config::{AbsolutePath, ByteSize, ClientEntry, Cluster, Spec, TlsMode,
 use crate::desired::space::{DiskUsage, FileSystem};
 use crate::desired::state::{PENDING_PATH, desired_units};
 use crate::desired::{ARCHIVE_UNIT, PKI_UNIT};
+use crate::diagnosis::BackupAge;
+use crate::diagnosis::evidence::DeniedPath;
 use crate::diagnosis::observation::{
     Backup, Backups, Certificate, Disk, FirstBoot, Local, MonitoredFile, Observed, Obstacles, Renewal, Settings, Unit,
     Validity,
 };
-use crate::diagnosis::{BackupAge, Observation};
 use crate::host::disk::data_origin;
 use crate::host::disk::measure::existing_ancestor;
-use crate::host::maintenance::RunHistory;
+use crate::host::maintenance::{LastDefrag, RunHistory};
 use crate::host::network::addresses::missing_address;
-use crate::host::os_update::kernel_fallback;
 use crate::host::systemd::UnitReport;
 use crate::host::{MemberDirs, can_format_data_disk, is_data_disk_unmounted, maintenance, systemd};
-use crate::membership::repair::LastRepair;
 use crate::pki::expiry::first_to_expire;
 use crate::pki::{ApplicationDir, CertDir, CertificateStatus, ProblemKind, recorded_clock_jump};
 use crate::setup::first_boot_state;
-use crate::{backup, checks, clock, paths, pki};
+use crate::{backup, checks, paths, pki};
 
 /// With less free space, a job cannot even write its small files.
 const JOB_SPACE_MIN: ByteSize = ByteSize::from_mib(1);
 
-pub(super) fn observe(observer: Observer<'_>) -> Observation {
-    let Observer { spec, dirs } = observer;
-    let now = clock::unix_seconds();
-    let files = observer.observe_files(Path::new(paths::MAINTENANCE_DIR), now);
-    let mut errors = ReadErrors(files.read_errors);
-    let listen_urls = [&spec.listen.client, &spec.listen.peer, &spec.listen.metrics];
-    let mut observation = Observation {
-        lost_ca: pki::LostCa::find(spec, crate::backup::recorded_ca),
-        unix_seconds: now,
-        clock_jump: spec
-            .tls
-            .is_renewed()
-            .then(|| recorded_clock_jump(&CertDir::for_host(&spec.tls), now))
-            .flatten(),
-        application_certificates: application_certificates(spec),
-        settings: Settings {
-            data_dir: dirs.data.display().to_string(),
-            quota_bytes: spec.quota.bytes(),
-            database_warning: spec.alerts.database_warning,
-            certificate_warning: spec.alerts.certificate_warning.as_duration(),
-            members: spec
-                .cluster
-                .listed()
-                .iter()
-                .map(|member| member.name.to_string())
-                .collect(),
-            shared_ca: shared_ca_risk(&spec.tls, &spec.flags),
-            open_listener: None,
-        },
-        units: systemd::is_running().then(|| units(spec)),
-        obstacles: Obstacles {
-            missing_listen_address: listen_urls.into_iter().flatten().find_map(missing_address),
-            missing_peer_address: own_peer(spec).and_then(|url| missing_address(&url.parse().ok()?)),
-            ..Obstacles::default()
-        },
-        full_mounts: full_mounts(spec, &mut errors),
-        divergence: checks::divergence(dirs.data),
-        last_repair: errors.keep(LastRepair::read()).flatten(),
-        image: ImageRelease::of_host(),
-        kernel_problem: kernel_fallback::problem(),
-        first_boot: first_boot(),
-        read_errors: errors.0,
-        ..files
-    };
-
-    // In a sandbox, the server's own sockets would look like those of another process.
-    let is_not_listening = |server: &UnitReport| match server.process {
-        Some(_) => server.status_text.starts_with("cannot listen"),
-        None => server.is_enabled || server.failure.is_some(),
-    };
-    if observation.server().is_some_and(is_not_listening) {
-        observation.obstacles.taken_port = checks::taken_port(spec);
-    }
-    observation
+/// The parts that come from the disks, the certificates, the backups and the records of the jobs.
+pub(crate) struct Files {
+    pub(crate) disks: Vec<Disk>,
+    pub(crate) certificates: Vec<Certificate>,
+    pub(crate) backup: Option<BackupAge>,
+    pub(crate) backups: Option<Backups>,
+    pub(crate) last_defrag: Option<Observed<LastDefrag>>,
+    pub(crate) local: Local,
+    pub(super) errors: ReadErrors,
 }
 
-pub(super) fn observe_files(observer: Observer<'_>, maintenance_dir: &Path, now: u64) -> Observation {
+pub(super) fn files(observer: Observer<'_>, maintenance_dir: &Path, now: u64) -> Files {
     let Observer { spec, dirs } = observer;
     let mut errors = ReadErrors::default();
     let record = |path| maintenance::relocate(maintenance_dir, path);
@@ -120,7 +73,7 @@ pub(super) fn observe_files(observer: Observer<'_>, maintenance_dir: &Path, now:
         first_to_expire: first_to_expire(path.as_path()).map_err(|error| error.to_string()),
     };
     let monitored_files: Vec<_> = spec.alerts.certificates.iter().map(monitored_file).collect();
-    Observation {
+    Files {
         disks: [dirs.data]
             .into_iter()
             .chain(dirs.wal)
@@ -130,14 +83,13 @@ pub(super) fn observe_files(observer: Observer<'_>, maintenance_dir: &Path, now:
         backup: backup_age.flatten(),
         backups,
         last_defrag: observed(maintenance::last_defrag(&record(paths::DEFRAG_HISTORY))),
-        read_errors: errors.0,
+        errors,
         local: Local {
             monitored_files,
             backup_runs: observed(backup_runs),
             last_drill: observed(last_drill),
             ..Local::default()
         },
-        ..Observation::default()
     }
 }
 
@@ -145,14 +97,44 @@ fn observed<T>(record: Result<Option<T>, impl Failure>) -> Option<Observed<T>> {
     record.map_err(|error| error.with_advice()).transpose()
 }
 
-fn first_boot() -> Option<FirstBoot> {
+pub(super) fn settings(observer: Observer<'_>, open_listener: Option<String>) -> Settings {
+    let Observer { spec, dirs } = observer;
+    let names = spec.cluster.listed().iter().map(|member| member.name.to_string());
+    Settings {
+        data_dir: dirs.data.display().to_string(),
+        quota_bytes: spec.quota.bytes(),
+        database_warning: spec.alerts.database_warning,
+        certificate_warning: spec.alerts.certificate_warning.as_duration(),
+        members: names.collect(),
+        shared_ca: shared_ca_risk(&spec.tls, &spec.flags),
+        open_listener,
+    }
+}
+
+pub(super) fn clock_jump(spec: &Spec, now: u64) -> Option<i64> {
+    if !spec.tls.is_renewed() {
+        return None;
+    }
+    recorded_clock_jump(&CertDir::for_host(&spec.tls), now)
+}
+
+pub(super) fn taken_port(spec: &Spec, server: &UnitReport) -> Option<String> {
+    // In a sandbox, the server's own sockets would look like those of another process.
+    let is_not_listening = match server.process {
+        Some(_) => server.status_text.starts_with("cannot listen"),
+        None => server.is_enabled || server.failure.is_some(),
+    };
+    is_not_listening.then(|| checks::taken_port(spec))?
+}
+
+pub(super) fn first_boot() -> Option<FirstBoot> {
     if first_boot_state::is_running() {
         return Some(FirstBoot::Running);
     }
     first_boot_state::seed_refusal().map(FirstBoot::SeedRefused)
 }
 
-fn units(spec: &Spec) -> Observed<Vec<Unit>> {
+pub(super) fn units(spec: &Spec) -> Observed<Vec<Unit>> {
     let mut desired = desired_units(spec);
     desired.retain(|unit| unit.name != PENDING_PATH);
     let job_of = |name: &str| Some(format!("{}.service", name.strip_suffix(".timer")?));
@@ -219,7 +201,7 @@ fn disk(spec: &Spec, dir: &Path, errors: &mut ReadErrors) -> Option<Disk> {
 }
 
 /// The full file systems on which the jobs keep their records, the certificates and the backups.
-fn full_mounts(spec: &Spec, errors: &mut ReadErrors) -> Vec<String> {
+pub(super) fn full_mounts(spec: &Spec, errors: &mut ReadErrors) -> Vec<String> {
     let mut dirs = vec![Path::new(paths::PROVISION_DIR)];
     dirs.extend(spec.tls.is_renewed().then_some(spec.tls.dir.as_path()));
     dirs.extend(spec.backup.enabled.then_some(spec.backup.dir.as_path()));
@@ -238,50 +220,59 @@ fn mount_point(dir: &Path) -> PathBuf {
     top.unwrap_or(&dir).to_owned()
 }
 
+/// Completes the obstacles to a start with those that are found at every time.
+pub(super) fn obstacles(spec: &Spec, taken_port: Option<String>, to_start: Obstacles) -> Obstacles {
+    let listen_urls = [&spec.listen.client, &spec.listen.peer, &spec.listen.metrics];
+    Obstacles {
+        taken_port,
+        missing_listen_address: listen_urls.into_iter().flatten().find_map(missing_address),
+        missing_peer_address: own_peer(spec).and_then(|url| missing_address(&url.parse().ok()?)),
+        ..to_start
+    }
+}
+
 /// These checks start processes and list files, which is worthwhile only if the server does not respond.
-pub(super) fn find_obstacles_to_start(observer: Observer<'_>, observation: &mut Observation) {
+pub(super) fn obstacles_to_start(observer: Observer<'_>, process: Option<u32>, denied: Vec<DeniedPath>) -> Obstacles {
     let Observer { spec, dirs } = observer;
-    let process = observation.server().and_then(|server| server.process);
     let process_status = process.and_then(|process| std::fs::read_to_string(format!("/proc/{process}/status")).ok());
 
-    let obstacles = &mut observation.obstacles;
-    obstacles.is_suspended = process_status.is_some_and(|status| status.contains("\nState:\tT"));
     // Nobody can mount a disk that was erased.
-    let has_inactive_mount = has_inactive_mount(dirs).unwrap_or_else(|error| {
-        if !dirs.data.join("member").is_dir() {
-            obstacles.file_system_error = Some(error.to_string());
-        }
-        false
-    });
-    obstacles.is_disk_unmounted = is_data_disk_unmounted(spec) || (has_inactive_mount && !can_format_data_disk(spec));
-    match data_origin::find_missing(spec, dirs, Path::new(paths::MAINTENANCE_DIR)) {
-        Ok(missing) => obstacles.missing_file_systems = missing,
-        Err(error) => obstacles.file_system_error = Some(error.to_string()),
-    }
+    let has_inactive_mount = has_inactive_mount(dirs);
+    let awaits_mount = matches!(has_inactive_mount, Ok(true)) && !can_format_data_disk(spec);
+    let (missing_file_systems, file_system_error) =
+        match data_origin::find_missing(spec, dirs, Path::new(paths::MAINTENANCE_DIR)) {
+            Ok(missing) if dirs.data.join("member").is_dir() => (missing, None),
+            Ok(missing) => (missing, has_inactive_mount.err().map(|error| error.to_string())),
+            Err(error) => (Vec::new(), Some(error.to_string())),
+        };
 
-    match file_access::denied_paths(observer, process) {
-        Ok(denied) => {
-            let in_tls_dir = denied
-                .iter()
-                .filter(|denied| Path::new(&denied.path).parent() == Some(spec.tls.dir.as_path()));
-            obstacles.unreadable_files = in_tls_dir.map(|denied| denied.path.clone()).collect();
-            obstacles.denied = denied;
-        }
-        Err(error) => observation.read_errors.push(error.to_string()),
+    let is_in_tls_dir = |path: &String| Path::new(path).parent() == Some(spec.tls.dir.as_path());
+    let denied_paths = denied.iter().map(|denied| denied.path.clone());
+    Obstacles {
+        dirs_with_wrong_owner: dirs_with_wrong_owner(dirs),
+        unreadable_files: denied_paths.filter(is_in_tls_dir).collect(),
+        denied,
+        is_suspended: process_status.is_some_and(|status| status.contains("\nState:\tT")),
+        is_disk_unmounted: is_data_disk_unmounted(spec) || awaits_mount,
+        missing_file_systems,
+        file_system_error,
+        ..Obstacles::default()
     }
-    if let Ok(Some(user)) = User::from_name(paths::SERVICE_ACCOUNT) {
-        for (kind, dir) in dirs.with_kinds() {
-            // The advice changes the owner of all that is below these paths.
-            let paths = match kind.content(dir) {
-                Ok(content) if content.is_shared() => content.own,
-                Ok(_) => vec![dir.to_owned()],
-                Err(_) => Vec::new(),
-            };
-            let wrong = paths.iter().filter(|path| has_other_owner(path, user.uid.as_raw()));
-            let wrong = wrong.map(|path| path.display().to_string());
-            obstacles.dirs_with_wrong_owner.extend(wrong);
-        }
-    }
+}
+
+fn dirs_with_wrong_owner(dirs: MemberDirs<'_>) -> Vec<String> {
+    let Ok(Some(user)) = User::from_name(paths::SERVICE_ACCOUNT) else {
+        return Vec::new();
+    };
+
+    // The advice changes the owner of all that is below these paths.
+    let own = dirs.with_kinds().flat_map(|(kind, dir)| match kind.content(dir) {
+        Ok(content) if content.is_shared() => content.own,
+        Ok(_) => vec![dir.to_owned()],
+        Err(_) => Vec::new(),
+    });
+    let wrong = own.filter(|path| has_other_owner(path, user.uid.as_raw()));
+    wrong.map(|path| path.display().to_string()).collect()
 }
 
 /// Whether `/etc/fstab` or a unit has a file system for these directories that is not mounted.
@@ -354,7 +345,7 @@ fn certificates(spec: &Spec, monitored_files: &[MonitoredFile], now: u64) -> Vec
 }
 
 /// The plan reports those that cannot be read.
-fn application_certificates(spec: &Spec) -> Vec<Validity> {
+pub(super) fn application_certificates(spec: &Spec) -> Vec<Validity> {
     let read = |client: &ClientEntry| {
         let leaf = ApplicationDir::open(&Path::new(paths::CLIENTS_DIR).join(&client.name))
             .ok()?

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use proto::holdfastpb::ConditionsResponse;
 
-use super::{ACCEPT_TIMEOUT, Scope, TIMEOUT, join};
-use crate::backup::ahead;
+use super::{ACCEPT_TIMEOUT, ReadErrors, TIMEOUT};
+use crate::backup::ahead::{self, Ahead};
 use crate::client::contact::{other_peer_urls, own_peer};
 use crate::client::net::{NoResponse, Reason, Timeouts};
 use crate::client::{
@@ -14,9 +14,9 @@ use crate::client::{
 };
 use crate::clock;
 use crate::config::exposure;
-use crate::config::{ClusterRecord, HttpUrl, Spec};
-use crate::diagnosis::observation::{Budget, Conditions, FillingPrefix, Probe, Response, Validity};
-use crate::diagnosis::{Condition, MemberState, Observation, Peer};
+use crate::config::{ClusterId, ClusterRecord, HttpUrl, Spec};
+use crate::diagnosis::observation::{Budget, Conditions, FillingPrefix, Observed, Probe, Response, Validity};
+use crate::diagnosis::{Condition, MemberState, Peer};
 
 /// How long a member may take.
 #[derive(Clone, Copy)]
@@ -43,8 +43,25 @@ struct PeerPort {
     clock_offset: Option<i64>,
 }
 
-pub(super) fn observe(spec: &Spec, record: Option<&ClusterRecord>, scope: Scope<'_>, observation: &mut Observation) {
-    let is_before_change = matches!(scope, Scope::BeforeChange);
+/// What the members report. The fields mean the same as those of the report.
+pub(super) struct Members {
+    pub(super) probe: Probe,
+    pub(super) cluster: Option<ClusterId>,
+    pub(super) member: Option<MemberState>,
+    pub(super) voters: Vec<String>,
+    pub(super) peers: Vec<Peer>,
+    pub(super) ahead: Option<Ahead>,
+    /// The members as a quorum has confirmed them, before a change.
+    pub(super) confirmed: Vec<PeerMember>,
+    pub(super) errors: ReadErrors,
+}
+
+pub(super) fn observe(
+    spec: &Spec,
+    record: Option<&ClusterRecord>,
+    taken_port: Option<&String>,
+    is_before_change: bool,
+) -> Members {
     let limits = if is_before_change {
         Limits {
             request: MEMBER_TIMEOUT.into(),
@@ -62,7 +79,7 @@ pub(super) fn observe(spec: &Spec, record: Option<&ClusterRecord>, scope: Scope<
     let own_urls = Vec::from_iter(own_peer(spec));
 
     // What responds on a taken port may be another store, such as a distribution's etcd.
-    let (mut own, own_peer_port) = match &observation.obstacles.taken_port {
+    let (mut own, own_peer_port) = match taken_port {
         Some(taken) => (Err(Reason::Unresponsive.with(taken)), &[][..]),
         None => (
             ReachedMember::at(MemberAddress::local(spec), limits.request.total).map_err(NoResponse::from),
@@ -72,10 +89,12 @@ pub(super) fn observe(spec: &Spec, record: Option<&ClusterRecord>, scope: Scope<
     let own_id = own.as_ref().ok().map(|own| own.status.member_id);
     let is_own =
         |member: &PeerMember| Some(member.id) == own_id || member.peer_urls.iter().any(|url| own_urls.contains(url));
-    if is_before_change && let Ok(own) = &mut own {
-        observation.local.members = confirmed_members(own).unwrap_or_default();
-    }
-    let mut listed = observation.local.members.clone();
+    let confirmed = match &mut own {
+        Ok(own) if is_before_change => confirmed_members(own).unwrap_or_default(),
+        _ => Vec::new(),
+    };
+    let mut errors = ReadErrors::default();
+    let mut listed = confirmed.clone();
     if listed.is_empty()
         && let Ok(own) = &mut own
     {
@@ -83,7 +102,7 @@ pub(super) fn observe(spec: &Spec, record: Option<&ClusterRecord>, scope: Scope<
             Ok(members) => listed = members,
             // A learner refuses the request.
             Err(_) if own.status.is_learner => {}
-            Err(error) => observation.read_errors.push(error.to_string()),
+            Err(error) => errors.0.push(error.to_string()),
         }
     }
 
@@ -91,10 +110,19 @@ pub(super) fn observe(spec: &Spec, record: Option<&ClusterRecord>, scope: Scope<
     let mut asked: Vec<PeerMember> = listed.iter().filter(|member| !is_own(member)).cloned().collect();
     asked.extend(known_members(spec, record).filter(|known| find_at(&listed, &known.peer_urls[0]).is_none()));
     let probe_all = |members: &[PeerMember]| parallel_map(members, |member| probe(spec, member, limits));
-    let (client, (own_port, mut probed)) = join(
-        || own.map(|own| observe_own(spec, own, limits, observation)),
+    let (own, (own_port, mut probed)) = join(
+        || own.map(|own| query_own(spec, own, limits)),
         || join(|| probe_peer_port(spec, own_peer_port, limits), || probe_all(&asked)),
     );
+
+    let (client, ahead) = match own {
+        Ok((response, ahead)) => (Ok(response), errors.keep(ahead).flatten()),
+        Err(error) => (Err(error), None),
+    };
+    let status = client.as_ref().ok().map(|response| &response.status);
+    let member = status.and_then(state_with_leader);
+    let cluster = status.map(|status| status.cluster_id);
+    let cluster = cluster.or(record.and_then(|record| record.cluster_id));
 
     // A server that waits for a quorum serves no client, but lists the members at its peer URL.
     if listed.is_empty()
@@ -109,12 +137,12 @@ pub(super) fn observe(spec: &Spec, record: Option<&ClusterRecord>, scope: Scope<
             .iter()
             .filter(|other| other.peer.condition == Condition::Serving && !other.members.is_empty())
     };
-    if (observation.member.is_none() || listed.is_empty())
-        && let Some(other) = serving().find(|other| other.peer.cluster == observation.cluster)
+    if (member.is_none() || listed.is_empty())
+        && let Some(other) = serving().find(|other| other.peer.cluster == cluster)
     {
         listed.clone_from(&other.members);
     }
-    observation.voters = listed
+    let voters = listed
         .iter()
         .filter(|member| !member.is_learner)
         .map(PeerMember::label)
@@ -129,12 +157,7 @@ pub(super) fn observe(spec: &Spec, record: Option<&ClusterRecord>, scope: Scope<
         |member: &&PeerMember| !is_own(member) && member.peer_urls.iter().all(|url| find_at(&asked, url).is_none());
     probed.extend(probe_all(&Vec::from_iter(shown.iter().filter(is_new).cloned())));
 
-    observation.probe = Some(Probe {
-        listed: shown.iter().find(|member| is_own(member)).cloned(),
-        client,
-        peer_error: own_port.error,
-        clock_offset: own_port.clock_offset,
-    });
+    let mut peers = Vec::new();
     probed.sort_by(|left, right| left.peer.name.cmp(&right.peer.name));
     for ObservedPeer { mut peer, members, .. } in probed {
         if let Some(probe) = &mut peer.probe {
@@ -144,8 +167,24 @@ pub(super) fn observe(spec: &Spec, record: Option<&ClusterRecord>, scope: Scope<
         // A former member matters only while its own cluster still lists this host.
         let is_listed = listed.is_empty() || find_at(&listed, &peer.url).is_some();
         if is_listed || members.iter().any(is_own) {
-            observation.peers.push(peer);
+            peers.push(peer);
         }
+    }
+
+    Members {
+        probe: Probe {
+            listed: shown.iter().find(|member| is_own(member)).cloned(),
+            client,
+            peer_error: own_port.error,
+            clock_offset: own_port.clock_offset,
+        },
+        cluster,
+        member,
+        voters,
+        peers,
+        ahead,
+        confirmed,
+        errors,
     }
 }
 
@@ -177,35 +216,33 @@ pub(crate) fn observe_peer(spec: &Spec, url: &str, timeout: Duration) -> Observe
     )
 }
 
-fn observe_own(spec: &Spec, mut own: ReachedMember, limits: Limits, observation: &mut Observation) -> Response {
+/// Also returns the stored writes that the member lacks, if it can complete a read.
+fn query_own(spec: &Spec, mut own: ReachedMember, limits: Limits) -> (Response, Observed<Option<Ahead>>) {
     let response = query(&mut own, limits);
-    let Response { status, conditions, .. } = &response;
-    observation.condition = condition_of(status);
-    observation.cluster = Some(status.cluster_id);
-    if observation.condition != Condition::Serving {
-        return response;
+    if response.status.leader_id.is_none() || response.status.is_learner || response.read_error.is_some() {
+        return (response, Ok(None));
     }
+    let position = own.client.position().map_err(|error| error.to_string());
+    (response, position.map(|position| ahead::undecided(spec, &position)))
+}
 
-    observation.member = Some(MemberState {
+fn state_with_leader(status: &MemberStatus) -> Option<MemberState> {
+    status.leader_id.is_some().then(|| MemberState {
         id: status.member_id,
         cluster_id: status.cluster_id,
         is_leader: status.is_leader(),
         database_bytes: status.size.bytes(),
         revision: Some(status.revision.cast_unsigned()),
-    });
-    if response.read_error.is_none() && !status.is_learner {
-        match own.client.position() {
-            Ok(position) => observation.ahead = ahead::undecided(spec, &position),
-            Err(error) => observation.read_errors.push(error.to_string()),
-        }
-    }
-    observation.refusals.clone_from(&conditions.refusals);
-    let mut problems = status.errors.iter().chain(&conditions.damage);
-    observation.problem = problems.find(|text| !text.contains("NOSPACE")).cloned();
-    response
+    })
 }
 
-fn condition_of(status: &MemberStatus) -> Condition {
+/// The first problem that a member reports about itself, apart from a lack of space.
+pub(super) fn problem(response: &Response) -> Option<String> {
+    let mut problems = response.status.errors.iter().chain(&response.conditions.damage);
+    problems.find(|text| !text.contains("NOSPACE")).cloned()
+}
+
+pub(super) fn condition_of(status: &MemberStatus) -> Condition {
     if status.leader_id.is_some() {
         Condition::Serving
     } else {
@@ -412,4 +449,12 @@ pub(super) fn open_listener(spec: &Spec) -> Option<String> {
         }) => plain_peer.map(ToString::to_string),
         _ => Some(url.to_string()),
     }
+}
+
+/// Runs two functions in parallel.
+fn join<A, B: Send>(first: impl FnOnce() -> A, second: impl FnOnce() -> B + Send) -> (A, B) {
+    std::thread::scope(|threads| {
+        let second = threads.spawn(second);
+        (first(), second.join().expect("gathering does not panic"))
+    })
 }

@@ -1,20 +1,23 @@
-//! What the backups and the log archive can restore.
+//! What the bucket, the backups and the log archive have, and what they can restore.
 
 use std::path::Path;
 use std::time::Duration;
 
 use super::TIMEOUT;
-use super::extended::repository;
-use crate::backup::catalog::{HostIdentity, Incarnation};
-use crate::backup::{self, UnixTime};
+use crate::backup::ahead::{self, Ahead};
+use crate::backup::catalog::{BackupRepository, CloneSign, HostIdentity, Incarnation};
+use crate::backup::{self, BackupError, UnixTime};
 use crate::client::{MemberAddress, MemberClient};
 use crate::command::Failure;
-use crate::config::Spec;
+use crate::config::{Cluster, Spec};
 use crate::desired::ARCHIVE_UNIT;
 use crate::diagnosis::DiskLoss;
 use crate::diagnosis::observation::Observed;
 use crate::host::disk::backup_place::{is_archived, is_on_data_disk};
+use crate::host::maintenance::{self, ArchiveState};
 use crate::host::unit_state;
+use crate::output::Output;
+use crate::survey::EarlierStore;
 use crate::{clock, paths};
 
 /// The maximum age of a current archive. The archive of an idle cluster is updated once a minute, and a takeover by
@@ -23,13 +26,13 @@ const ARCHIVE_AGE_MAX: Duration = Duration::from_secs(180);
 
 pub(super) struct Stored {
     /// What the archive can restore, or why it is not current.
-    pub(super) archive: Observed<String>,
+    archive: Observed<String>,
     /// What the loss of the data's disk would cost, if no other member had the data.
     pub(super) loss: DiskLoss,
 }
 
 /// In seconds.
-pub(super) fn archive_age_max(spec: &Spec) -> u64 {
+fn archive_age_max(spec: &Spec) -> u64 {
     (ARCHIVE_AGE_MAX + spec.backup.archive.interval.as_duration()).as_secs()
 }
 
@@ -115,6 +118,91 @@ fn restorable_span(spec: &Spec, current: Option<&Incarnation>, host: &HostIdenti
     } else {
         Ok(format!("any second from {from} to {until} can be restored"))
     }
+}
+
+/// `listed` is the result of the listing, if there was one.
+pub(super) fn archive_verdict(
+    spec: &Spec,
+    has_bucket_failed: bool,
+    listed: Option<&Observed<Stored>>,
+) -> Option<Observed<String>> {
+    if !is_archived(spec, spec.backup.dir.as_path()) {
+        return None;
+    }
+    if has_bucket_failed {
+        let problem = "changes cannot be archived, and the archive cannot be read, until the bucket works again";
+        return Some(Err(problem.to_owned()));
+    }
+
+    let state = match maintenance::archive_state(Path::new(paths::ARCHIVE_STATE)) {
+        Ok(state) => state,
+        Err(error) => return Some(Err(error.with_advice())),
+    };
+    if let Some(problem) = state.as_ref().and_then(|state| state.problem.clone()) {
+        return Some(Err(problem));
+    }
+    let span = match listed? {
+        Ok(stored) if spec.backup.archive.is_default => stored.archive.clone(),
+        Ok(stored) => return Some(stored.archive.clone()),
+        Err(error) => return Some(Err(error.clone())),
+    };
+
+    // A default archive may be short or paused. It fails only if its archiver has gone silent.
+    let (Ok(text) | Err(text)) = &span;
+    Some(match state {
+        Some(ArchiveState { pause: Some(why), .. }) => Ok(format!("{text}; it pauses: {why}")),
+        Some(state) if clock::unix_seconds().saturating_sub(state.unix_seconds) > archive_age_max(spec) => span,
+        _ => Ok(text.clone()),
+    })
+}
+
+pub(super) fn find_other_store(spec: &Spec) -> Observed<(Option<Ahead>, Option<CloneSign>)> {
+    let found = repository(spec).and_then(|repository| ahead::undecided_in(spec, repository));
+    found.map_err(|error| error.with_advice())
+}
+
+/// An output that shows no progress.
+fn quiet() -> Output {
+    Output::from_process(true)
+}
+
+fn repository(spec: &Spec) -> Result<BackupRepository<'_>, BackupError> {
+    BackupRepository::open(&spec.backup, spec.backup.dir.as_path(), quiet().bar("status"))
+}
+
+#[derive(Clone)]
+pub(super) struct Bucket {
+    pub(super) url: String,
+    /// Whether it has a verified backup of the member's store.
+    pub(super) has_backup: Observed<bool>,
+}
+
+pub(super) fn list_bucket(spec: &Spec) -> Result<Bucket, BackupError> {
+    let remote = repository(spec)?.remote.expect("a bucket is configured");
+    let stores = remote.clusters()?;
+
+    // The member may hang, so it is asked only if its directory does not identify the store.
+    let (data, state) = (spec.data_dir.as_path(), Path::new(paths::MAINTENANCE_DIR));
+    let mut host = HostIdentity::new(spec, None, data, state);
+    if host.incarnation.is_none() {
+        host = HostIdentity::query(spec, data, state);
+    }
+    let has_backup = match (host.incarnation, host.running) {
+        (None, None) => Err("the member does not say which store it has".to_owned()),
+        // An interrupted upload leaves a directory too.
+        _ => {
+            let mut own = stores.into_iter().filter(|store| host.is_member_of(*store));
+            Ok(own.try_fold(false, |found, store| remote.has_verified(store).map(|has| found || has))?)
+        }
+    };
+    Ok(Bucket {
+        url: remote.display_url(),
+        has_backup,
+    })
+}
+
+pub(super) fn has_backup_of_lost_host(spec: &Spec) -> bool {
+    spec.cluster == Cluster::Single && EarlierStore::is_listed(spec, &quiet())
 }
 
 #[cfg(test)]

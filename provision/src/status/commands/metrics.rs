@@ -11,7 +11,7 @@ use crate::diagnosis::{Observer, Scope};
 use crate::exit_code::Exit;
 use crate::host::{Ownership, replace_file};
 use crate::invocation::arguments::GlobalArguments;
-use crate::invocation::prepare::{WhenMissing, configuration};
+use crate::invocation::prepare::{Configurations, WhenMissing, configuration};
 use crate::output::Output;
 use crate::status::metrics::{CollectedMetrics, MetricSources, ObservedState, collect, may_name_prefixes};
 use crate::status::render::HostStatus;
@@ -30,14 +30,18 @@ pub(crate) fn run(
     arguments: &MetricsArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let spec = configuration(global, WhenMissing::Defaults)?.spec;
+    let configurations = Configurations::read(global);
+    let spec = match &configurations.selected {
+        Ok(selected) => selected.spec.clone(),
+        Err(_) => configuration(global, WhenMissing::Defaults)?.spec,
+    };
     let sources = MetricSources {
         spec: &spec,
         maintenance: Path::new(paths::MAINTENANCE_DIR),
         preflight: Path::new(paths::PREFLIGHT_DIR),
         now: clock::unix_seconds(),
     };
-    let mut observation = Observer::new(&spec).observe(Scope::Host(global));
+    let mut observation = Observer::new(&spec).observe(Scope::Host(&configurations));
     let has_authentication = || {
         MemberClient::connect(&MemberAddress::local(&spec))
             .ok()?

@@ -1,25 +1,25 @@
 //! `provision status`: one sentence, one command, and the state of configuration, units, member and backups.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use nix::unistd::Uid;
 use serde_json::json;
 
-use crate::cluster_file::history::{self, History};
 use crate::command::CommandError;
 use crate::config::{Spec, TimeSpan};
 use crate::deploy::commands::all_hosts::{relay_events, show_heading};
 use crate::deploy::commands::status::{ClusterStatus, collect};
+use crate::diagnosis::observation::Extended;
 use crate::diagnosis::{Condition, DiskLoss, Member, Observation, Observer, Scope, Situation};
 use crate::exit_code::Exit;
 use crate::host::facts::recorded_state;
 use crate::host::records::state::Sha256Hex;
-use crate::host::records::state_file;
+use crate::host::systemd::is_run_by_unit;
 use crate::host::{RealHost, systemd};
 use crate::invocation::arguments::{ClusterArgument, ConfigVersion, GlobalArguments};
-use crate::invocation::prepare::{Configuration, WhenMissing, configuration, is_default};
+use crate::invocation::prepare::{Configuration, Configurations, IGNORED_EDITS_NOTE, is_default};
 use crate::output::{Output, StepEvent};
 use crate::paths::{APPLIED_CONFIG, SERVER_UNIT, STATE_FILE};
 use crate::status::render::{HostStatus, cluster};
@@ -63,17 +63,21 @@ pub(crate) fn run(
     if let Some(file) = &arguments.all_hosts.cluster {
         return show_cluster(file, arguments, output);
     }
-    let (spec, global) = match settings_in_force(global) {
-        Ok(found) => found,
-        Err(error) if is_set_up(global) => return Ok(show_without_configuration(&error, output)),
-        Err(error) => return Err(error),
+    let configurations = Configurations::read(global);
+    if configurations.ignores_edits() && !is_run_by_unit() {
+        output.progress(IGNORED_EDITS_NOTE);
+    }
+    let configurations = without_damaged_copy(configurations);
+    let spec = match &configurations.selected {
+        Ok(selected) => selected.spec.clone(),
+        Err(error) if is_set_up(global) => return Ok(show_without_configuration(error, output)),
+        Err(error) => return Err(error.clone()),
     };
-    let global = &global;
     if arguments.watch {
         return Ok(watch(global, spec, arguments, output));
     }
 
-    let status = HostStatus::new(&spec, observe(&spec, Scope::Bucket(global)));
+    let status = HostStatus::new(&spec, Observer::new(&spec).observe(Scope::Bucket(&configurations)));
     output.line(&format!("{}\n", status.diagnosis.headline()));
     for row in status.rows() {
         output.log(row.status, &row.phase, &row.detail, row.facts);
@@ -85,32 +89,13 @@ pub(crate) fn run(
     Ok(status.diagnosis.exit())
 }
 
-/// Adds the users of the cluster's file, which only the record of the deployments has.
-fn observe(spec: &Spec, scope: Scope<'_>) -> Observation {
-    let mut observation = Observer::new(spec).observe(scope);
-    if let Some(Ok(access)) = observation
-        .extended
-        .evidence
-        .as_mut()
-        .map(|evidence| &mut evidence.access)
-    {
-        match state_file::read::<History>(Path::new(history::PATH)) {
-            Ok(history) => access.deployed = history.and_then(|history| history.users()),
-            Err(error) => observation.read_errors.push(error.to_string()),
-        }
+/// Selects the operator's own files if the copy with the applied settings is damaged. The plan then shows that damage.
+fn without_damaged_copy(mut configurations: Configurations) -> Configurations {
+    let is_intact = matches!(&configurations.selected, Ok(selected) if !is_altered(&configurations.global, selected));
+    if !is_intact && configurations.edited.is_ok() {
+        configurations.selected.clone_from(&configurations.edited);
     }
-    observation
-}
-
-/// The applied settings, or the operator's own files if the copy of those is damaged. The plan then shows that damage.
-fn settings_in_force(global: &GlobalArguments) -> Result<(Spec, GlobalArguments), CommandError> {
-    let applied = configuration(global, WhenMissing::Refuse);
-    if !applied.as_ref().is_ok_and(|applied| !is_altered(global, applied))
-        && let Ok(edited) = configuration(&global.edited(), WhenMissing::Refuse)
-    {
-        return Ok((edited.spec, global.edited()));
-    }
-    Ok((applied?.spec, global.clone()))
+    configurations
 }
 
 /// A truncated copy may still be valid, with other settings.
@@ -184,22 +169,28 @@ fn show_cluster(file: &Path, arguments: &StatusArguments, output: &Output) -> Re
 
 /// Refreshes the status, `--times` times if that is given. The last state determines the exit code.
 fn watch(global: &GlobalArguments, mut spec: Spec, arguments: &StatusArguments, output: &Output) -> Exit {
-    let mut last_full = None;
+    let mut last_full: Option<(Instant, Extended)> = None;
     let mut refreshes = 0;
     loop {
         // A reload may have changed the settings.
         let start_time = clock::now();
-        spec = configuration(global, WhenMissing::Refuse).map_or(spec, |current| current.spec);
+        let configurations = without_damaged_copy(Configurations::read(global));
+        if let Ok(selected) = &configurations.selected {
+            spec.clone_from(&selected.spec);
+        }
 
-        last_full.take_if(|(time, _)| start_time.duration_since(*time) > FULL_REFRESH_INTERVAL);
-        let scope = if last_full.is_some() {
-            Scope::Basic
-        } else {
-            Scope::Bucket(global)
+        let observer = Observer::new(&spec);
+        let observation = match &last_full {
+            Some((time, extended)) if start_time.duration_since(*time) <= FULL_REFRESH_INTERVAL => Observation {
+                extended: extended.clone(),
+                ..observer.observe(Scope::Basic)
+            },
+            _ => {
+                let full = observer.observe(Scope::Bucket(&configurations));
+                last_full = Some((clock::now(), full.extended.clone()));
+                full
+            }
         };
-        let mut observation = observe(&spec, scope);
-        let (_, extended) = last_full.get_or_insert_with(|| (clock::now(), observation.extended.clone()));
-        observation.extended.clone_from(extended);
 
         let status = HostStatus::new(&spec, observation);
         output.event(status.watch_json());
