@@ -30,6 +30,8 @@ pub(crate) struct Member {
     pub(crate) login: Option<ShellCommand>,
     /// The exit code and the message of its host, if that has sent no complete report.
     pub(crate) host_error: Option<(Exit, String)>,
+    /// Why there is no report, if its host has another release. `host_error` is then the verdict of its own `status`.
+    pub(crate) other_release: Option<String>,
 }
 
 /// How the cluster's file relates to the recorded deployments. Each is described as "by WHOM at WHEN".
@@ -66,10 +68,16 @@ impl Member {
             observation: Some(observation),
             login: None,
             host_error: None,
+            other_release: None,
         }
     }
 
+    /// An unknown condition without a `login` to examine is that of a host with another release.
     pub(crate) fn unobserved(name: &str, condition: Condition, login: Option<ShellCommand>) -> Member {
+        let other_release = match (&condition, &login) {
+            (Condition::Unknown(why), None) => Some(why.clone()),
+            _ => None,
+        };
         Member {
             name: name.to_owned(),
             condition,
@@ -78,6 +86,7 @@ impl Member {
             observation: None,
             login,
             host_error: None,
+            other_release,
         }
     }
 
@@ -97,6 +106,7 @@ impl Member {
     pub(crate) fn is_hidden(&self) -> bool {
         matches!(self.condition, Condition::Unknown(_))
             || (self.login.is_some() && self.condition != Condition::Unreachable)
+            || (self.other_release.is_some() && !self.is_serving())
     }
 }
 
@@ -139,6 +149,11 @@ impl Situation {
 
     pub(crate) fn select(&self, is_wanted: impl Fn(&Member) -> bool) -> Vec<&Member> {
         self.members.iter().filter(|member| is_wanted(member)).collect()
+    }
+
+    /// Whether the verdicts of the hosts' own `status` are all that is known.
+    pub(crate) fn has_only_other_releases(&self) -> bool {
+        self.members.iter().all(|member| member.other_release.is_some())
     }
 
     pub(crate) fn observations(&self) -> impl Iterator<Item = &Observation> {

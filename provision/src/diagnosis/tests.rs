@@ -487,23 +487,88 @@ fn advice_for_a_refused_directory_names_no_other_one() {
     assert_eq!(actions, expected);
 }
 
-#[test]
-fn report_and_verdict_of_release_0_3_0_count() {
-    let sent = r#"{"condition": "serving", "has_served": true, "cluster": "1", "voters": ["a", "b", "c"], "refusals": [],
-        "peers": [{"name": "b", "url": "http://b:2380", "condition": "serving", "cluster": "1", "revision": 5}],
-        "problem": null, "backup": "recent"}"#;
-    let mut hosts = Hosts::healthy();
-    hosts.0[0] = serde_json::from_str(sent).expect("a report");
-    let mut situation = hosts.seen_with_file(3);
-    assert_eq!(situation.diagnose().findings, []);
+/// Only the first `current` hosts have this release. The own `status` of the others has ended with `exit`.
+fn with_other_release(hosts: &Hosts, current: usize, exit: Exit) -> Diagnosis {
+    let member = |(index, name): (usize, &str)| {
+        if index < current {
+            let extended = proven_host().extended;
+            return Member::observed(
+                name,
+                Observation {
+                    extended,
+                    ..hosts.0[index].clone()
+                },
+            );
+        }
+        Member {
+            host_error: (exit != Exit::Done).then(|| (exit, "its own sentence".to_owned())),
+            ..Member::unobserved(name, Condition::Unknown("it has release 0.5.0".to_owned()), None)
+        }
+    };
+    let members = NAMES.into_iter().enumerate().map(member).collect();
+    Situation::new(Some("c.toml".to_owned()), members).diagnose_with_claims()
+}
 
-    situation.members[0].host_error = Some((Exit::Unhealthy, "the archive has stalled".to_owned()));
-    check(
-        &situation,
-        Exit::Unhealthy,
-        "on a (the archive has stalled)",
-        "Next, on a: provision status",
-    );
+#[test]
+fn hosts_of_another_release_are_not_proven_and_keep_their_exit_code() {
+    for (current, start) in [
+        (0, "3 hosts reporting, but evidence is missing on a, b and c"),
+        (1, "3 of 3 members serving, but evidence is missing on b and c"),
+        (2, "3 of 3 members serving, but evidence is missing on c"),
+    ] {
+        let diagnosis = with_other_release(&Hosts::healthy(), current, Exit::Done);
+        let expected = format!(
+            "Not proven healthy: {start} (it has release 0.5.0), so it is unknown whether writes are committed."
+        );
+        assert_eq!(diagnosis.sentence(), expected);
+        assert_eq!((diagnosis.findings.len(), diagnosis.exit()), (1, Exit::Done));
+        assert_eq!(claims_in_doubt(&diagnosis).len(), diagnosis.claims.len());
+
+        for exit in [Exit::Unhealthy, Exit::ChangesPending, Exit::BadConfiguration] {
+            let diagnosis = with_other_release(&Hosts::healthy(), current, exit);
+            let has_verdict = |finding: &Finding| finding.summary().contains("c (its own sentence)");
+            assert!(diagnosis.findings.iter().any(has_verdict), "{diagnosis:?}");
+            assert_eq!(diagnosis.exit(), exit);
+        }
+    }
+}
+
+#[test]
+fn host_of_another_release_is_never_taken_for_lost() {
+    let seen = [Condition::Serving, Condition::NoLeader, Condition::Unreachable];
+    for own in [Condition::Serving, Condition::NoLeader, Condition::Stopped] {
+        for others in seen.iter().flat_map(|b| seen.iter().map(move |c| [b, c])) {
+            let mut hosts = Hosts::healthy();
+            if own == Condition::Stopped {
+                stop(&mut hosts.0[0]);
+            }
+            hosts.0[0].condition = own.clone();
+            for (index, condition) in (1..).zip(others) {
+                hosts.peer(0, index).condition = condition.clone();
+                if *condition == Condition::Unreachable {
+                    hosts.disconnect(0, index, Reason::TimedOut);
+                }
+            }
+
+            let is_whole = own == Condition::Serving && others == [&Condition::Serving; 2];
+            for exit in [Exit::Done, Exit::Unhealthy] {
+                let diagnosis = with_other_release(&hosts, 1, exit);
+                assert_eq!(diagnosis.exit() == Exit::Done, is_whole && exit == Exit::Done);
+                for finding in diagnosis.findings {
+                    let is_loss = matches!(
+                        finding.state,
+                        State::DataLost | State::QuorumLost | State::MemberUnusable
+                    );
+                    let is_harmless =
+                        ["status", "check", "start"].contains(&finding.remedy.command.words()[1].as_str());
+                    assert!(
+                        !is_loss && is_harmless && finding.remedy.alternatives.is_empty(),
+                        "{finding:?}"
+                    );
+                }
+            }
+        }
+    }
 }
 
 #[test]
@@ -600,10 +665,6 @@ fn any_missing_evidence_withholds_healthy() {
             (vec![claim], Exit::Done)
         );
     }
-
-    let earlier_release = Hosts::healthy().seen_with_file(3).diagnose_with_claims();
-    assert!(earlier_release.sentence().starts_with("Not proven healthy"));
-    assert_eq!(earlier_release.findings.len(), 1);
 }
 
 #[test]

@@ -62,7 +62,7 @@ impl Claim {
         }
 
         let Some(evidence) = &observation.extended.evidence else {
-            return Some(Gap::EarlierRelease);
+            return Some(Gap::Error("it has gathered no evidence".to_owned()));
         };
         let why = match self {
             Claim::Commits => match &evidence.commit {
@@ -96,7 +96,7 @@ impl Claim {
 #[derive(Clone, PartialEq, Eq)]
 enum Gap {
     Error(String),
-    EarlierRelease,
+    OtherRelease(String),
     NoSystemd,
     NoBackupHere,
     NoClientRecord,
@@ -113,9 +113,8 @@ impl Access {
 impl Gap {
     fn reason(&self) -> &str {
         match self {
-            Gap::Error(why) | Gap::UntriedDropIn(why) => why,
+            Gap::Error(why) | Gap::OtherRelease(why) | Gap::UntriedDropIn(why) => why,
             Gap::NoClientRecord => "it has no record of a finished deployment",
-            Gap::EarlierRelease => "its release is earlier than 0.5.0, and gathers no evidence",
             Gap::NoSystemd => "systemd does not run there",
             Gap::NoBackupHere => "it has no backup yet, and does not see those of the other hosts",
         }
@@ -182,8 +181,9 @@ impl Situation {
         let count = if self.file.is_some() { self.members.len() } else { 1 };
         let lacks_backup = claim == Claim::Backups && !self.observations().any(knows_backup);
         self.members.iter().take(count).filter_map(move |member| {
-            let gap = match &member.observation {
-                Some(observation) if member.is_serving() => claim
+            let gap = match (&member.observation, &member.other_release) {
+                (_, Some(why)) => Gap::OtherRelease(why.clone()),
+                (Some(observation), _) if member.is_serving() => claim
                     .missing_evidence(observation, self.deployed.users.is_some())
                     .or(lacks_backup.then_some(Gap::NoBackupHere))?,
                 _ => Gap::Error("it is not seen to serve".to_owned()),
@@ -204,7 +204,7 @@ impl Situation {
                 }
                 let remedy = match gap {
                     Gap::Error(_) => self.check_again_after("correct that"),
-                    Gap::EarlierRelease => self.check_again_after("upgrade that host"),
+                    Gap::OtherRelease(_) => self.check_again_after("install one release here and on all hosts"),
                     Gap::NoSystemd => self.check_again_after("check that with whatever runs the server"),
                     Gap::NoClientRecord => self.check_again_after("deploy the cluster's file again"),
                     Gap::UntriedDropIn(_) => {

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use provision_base::text::list_words;
 
 use crate::command::shell_command;
-use crate::diagnosis::{BackupAge, Finding, Remedy, Situation, State};
+use crate::diagnosis::{BackupAge, Finding, Member, Remedy, Situation, State};
+use crate::exit_code::Exit;
 
 impl Situation {
     pub(super) fn deployment_findings(&self) -> Vec<Finding> {
@@ -95,4 +96,17 @@ impl Situation {
             )
         })
     }
+}
+
+/// The report of such a host is not read, so its own verdict has to do.
+pub(super) fn verdict_of_other_release(member: &Member) -> Option<Finding> {
+    let (_, (exit, message)) = member.other_release.as_ref().zip(member.host_error.as_ref())?;
+    let state = match exit {
+        Exit::ChangesPending | Exit::BadConfiguration => State::ChangesPending,
+        _ => State::Degraded,
+    };
+    let remedy = Remedy::run(shell_command!["provision", "status"]).on(&[member]);
+    let (cause, effect) = ("provision status reports a problem", "that host needs attention");
+    let finding = Finding::on(&member.name, state, cause, effect, remedy);
+    Some(finding.detail(message).with_exit(*exit))
 }

@@ -431,23 +431,6 @@ impl HostRules<'_> {
                 retry("holdfast-defrag"),
             );
         }
-
-        // Release 0.3.0 sends only a part of the report, so its own verdict has to do.
-        if let Some((exit, message)) = &self.member.host_error {
-            let state = match exit {
-                Exit::Done => State::Notice,
-                Exit::ChangesPending | Exit::BadConfiguration => State::ChangesPending,
-                _ => State::Degraded,
-            };
-            let remedy = Remedy::run(shell_command!["provision", "status"]);
-            let finding = self.finding(
-                state,
-                "provision status reports a problem",
-                "that host needs attention",
-                remedy,
-            );
-            self.findings.push(finding.detail(message).with_exit(*exit));
-        }
     }
 }
 

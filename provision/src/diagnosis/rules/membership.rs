@@ -460,10 +460,11 @@ impl Situation {
 
 /// The command shows why the first of them cannot be observed. On its own host, the cause is usually a setting.
 fn unobservable(hidden: &[&Member], state: State, effect: &str) -> Finding {
-    let first = hidden[0];
+    let without_verdict = hidden.iter().copied().find(|member| member.other_release.is_none());
+    let first = without_verdict.unwrap_or(hidden[0]);
     let why = match (&first.host_error, &first.condition) {
         (Some((_, why)), _) | (None, Condition::Unknown(why)) => why.as_str(),
-        _ => "",
+        _ => first.other_release.as_deref().unwrap_or_default(),
     };
     let probe = first
         .observation
@@ -498,6 +499,7 @@ fn unobservable(hidden: &[&Member], state: State, effect: &str) -> Finding {
         Some(login) => {
             Remedy::run(login.clone()).after("restore the access over SSH, unless that host is only rebooting")
         }
+        None if first.other_release.is_some() => Remedy::run(shell_command!["provision", "status"]).on(&[first]),
         None => Remedy::run(shell_command!["provision", "plan"]).on(&[first]),
     };
     Finding::about(

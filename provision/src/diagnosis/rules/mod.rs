@@ -35,9 +35,12 @@ impl Situation {
         if is_serving {
             found.extend(self.refused_writes());
             found.extend(self.store_findings());
-            found.extend(self.deployment_findings());
             found.extend(self.missing_backup());
         }
+        if is_serving || self.has_only_other_releases() {
+            found.extend(self.deployment_findings());
+        }
+        found.extend(self.members.iter().filter_map(deployment::verdict_of_other_release));
         found.extend(self.clock_skew());
 
         // Most other problems of a host whose member is down are consequences, or can wait.
@@ -60,8 +63,13 @@ impl Situation {
                 findings.push(finding);
             }
         }
+        let serving = if self.has_only_other_releases() {
+            format!("{} reporting", pluralize(self.members.len(), "host"))
+        } else {
+            format!("{} serving", self.serving_count())
+        };
         Diagnosis {
-            serving: format!("{} serving", self.serving_count()),
+            serving,
             findings,
             claims: Vec::new(),
         }
@@ -69,6 +77,9 @@ impl Situation {
 
     /// Why members do not serve, or soon will not.
     fn availability(&self) -> Vec<Finding> {
+        if self.has_only_other_releases() {
+            return Vec::new();
+        }
         if let Some(first_boot) = self.first_boot() {
             return vec![first_boot];
         }

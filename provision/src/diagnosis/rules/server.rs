@@ -171,14 +171,8 @@ fn explain_failure(observation: &Observation, server: &UnitReport, start: Remedy
         && !drift.has_edits
         && drift.describe().is_some()
     {
-        let remedy = match (drift.cure(), drift.conflicts) {
-            (Some(cure), _) => cure,
-            // Releases before 0.5.0 send neither paths nor a cure.
-            (None, 0) if drift.paths.is_empty() => Remedy::run(shell_command!["provision", "apply"]),
-            (None, _) => {
-                Remedy::run(shell_command!["provision", "plan"]).note("to see the files, and how to restore them")
-            }
-        };
+        let plan = Remedy::run(shell_command!["provision", "plan"]).note("to see the files, and how to restore them");
+        let remedy = drift.cure().unwrap_or(plan);
         return (
             format!(
                 "the server, whose files differ from the configuration ({}), has failed",

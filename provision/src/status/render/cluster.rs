@@ -23,13 +23,9 @@ fn table(situation: &Situation, diagnosis: &Diagnosis) -> String {
             Some(cluster) if is_split && member.is_serving() => format!("serves {cluster}"),
             _ => state_of(member, diagnosis).to_owned(),
         };
-        let role = match situation.response_of(member) {
-            Some(response) => response.status.role(),
-            None => observation
-                .member
-                .as_ref()
-                .map(|own| if own.is_leader { "leader" } else { "follower" }),
-        };
+        let role = situation
+            .response_of(member)
+            .and_then(|response| response.status.role());
         let cells = [
             Some(member.name.clone()),
             Some(state),
