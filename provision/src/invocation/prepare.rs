@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use provision_base::config_layers::merged;
-
 use crate::command::locks::Lock;
 use crate::command::{CommandError, ErrorKind, Failure, Hint, shell_command, signals};
 use crate::config::{self, ClusterRecord, ConfigSource, Layer, Origin, Spec, StartMode};
@@ -170,13 +168,14 @@ pub(crate) fn presumed_configuration(global: &GlobalArguments) -> Result<Option<
         text: text.clone(),
     };
     let mut below = image_layers(global)?;
-    let all = [below.clone(), vec![main], read_drop_ins(global, paths::CONFIG_LAYERS)?].concat();
+    let mut all = [below.clone(), vec![main], read_drop_ins(global, paths::CONFIG_LAYERS)?].concat();
 
-    // The parser reports a file that is not TOML.
-    let tables = all.iter().filter_map(|layer| layer.text.parse().ok());
+    // The parser reports a malformed file under its own name. The layer repeats the other settings, because the default
+    // of a bucket is not valid without them. A host of release 0.2.0 gets here, as it has no applied settings.
+    all.retain(|layer| config::load::check_syntax(&layer.text).is_ok());
     let defaults = Layer {
         name: "the defaults of release 0.5.0".to_owned(),
-        text: config::defaults_up_to_0_5_0(&tables.fold(toml::Table::new(), merged)).to_string(),
+        text: config::applied_settings(&config::flatten_layers(&all)),
     };
     below.insert(0, defaults);
     layered_above(global, below, name, text).map(Some)
