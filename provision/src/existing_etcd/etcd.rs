@@ -134,7 +134,7 @@ impl RunningEtcd {
 
 /// The unit file or the program of `unit`, if it is gone.
 fn missing_part(unit: &str) -> Result<Option<String>, HostError> {
-    let directives = unit_files::directives(&unit_files::search_path()?, unit, &[])?;
+    let directives = unit_files::directives(&Target::Live, unit, &[])?;
     let Some(command) = directives.iter().rfind(|directive| directive.key == "ExecStart") else {
         // systemd generates the unit of an init script only once the stand-in is gone.
         let script = Path::new("/etc/init.d").join(unit.trim_end_matches(".service"));

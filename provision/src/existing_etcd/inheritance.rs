@@ -14,7 +14,8 @@ use super::{dropped, unit_files};
 use crate::command::{CommandError, Hint};
 use crate::host::systemd::{self, property, unit_names};
 use crate::host::{
-    Directive, HostError, Ownership, file_error, parent_dir, remove_if_present, replace_file, split_words, sync_parent,
+    Directive, HostError, Ownership, Target, file_error, parent_dir, remove_if_present, replace_file, split_words,
+    sync_parent,
 };
 use crate::paths::SERVER_UNIT;
 
@@ -53,7 +54,7 @@ impl Inheritance {
     /// Reads etcd's unit, also if the stand-in hides it.
     pub(crate) fn read(unit: &str) -> Result<Inheritance, HostError> {
         let names = unit_names(&systemd::unit_property(unit, "Names")?);
-        let directives = unit_files::directives(&unit_files::search_path()?, unit, &names)?;
+        let directives = unit_files::directives(&Target::Live, unit, &names)?;
         // Only systemd knows the units that have `Before=` on etcd.
         let after = unit_names(&systemd::unit_property(unit, "After")?);
         let mut inheritance = Inheritance::new(unit, &names, directives, after);

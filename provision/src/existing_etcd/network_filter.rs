@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use super::unit_files;
 use crate::host::network::tcp_sockets::{self, TcpState};
 use crate::host::systemd::{self, property};
-use crate::host::{Directive, HostError, file_error};
+use crate::host::{Directive, HostError, Target, file_error};
 use crate::paths::SERVER_UNIT;
 
 pub(super) const FILTER_FILE: &str = "/etc/systemd/system/holdfast.service.d/10-inherited-filter.conf";
@@ -83,7 +83,7 @@ impl NetworkFilter {
         }
 
         // The allowed addresses of two filters add up, so etcd's could admit hosts that the operator has shut out since.
-        let own = unit_files::directives(&unit_files::search_path()?, SERVER_UNIT, &[])?;
+        let own = unit_files::directives(&Target::Live, SERVER_UNIT, &[])?;
         if own.iter().any(|directive| is_filter(&directive.key)) {
             let lines = std::mem::take(self).lines().join("; ");
             return Ok(Some(format!(

@@ -11,6 +11,7 @@ use super::unit_files;
 use crate::command::{CommandError, Hint};
 use crate::host::HostError;
 use crate::host::systemd;
+use crate::host::systemd::unit_files::{file_names, in_load_path};
 
 /// etcd ignores its other settings for a first start, such as `--initial-cluster-state`, once it has data.
 pub(super) const ONE_START_FLAG: &str = "force-new-cluster";
@@ -58,13 +59,10 @@ pub(super) fn refusal(place: &str) -> CommandError {
 
 /// The files of a unit and systemd's own environment. systemd cannot show these files while the stand-in hides them.
 pub(super) fn unit_sources(unit: &str) -> Result<Vec<Source>, HostError> {
-    let names = unit_files::file_names(unit);
     let mut files = Vec::new();
-    for dir in unit_files::search_path()? {
-        for name in &names {
-            files.push(dir.join(name));
-            files.extend(expand(&dir.join(format!("{name}.d/*.conf"))));
-        }
+    for path in in_load_path(&file_names(unit), "") {
+        files.push(PathBuf::from(&path));
+        files.extend(expand(Path::new(&format!("{path}.d/*.conf"))));
     }
 
     let mut sources: Vec<Source> = files.iter().filter_map(|path| Source::file(path)).collect();

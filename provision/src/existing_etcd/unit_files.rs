@@ -2,39 +2,19 @@
 //! a unit's properties the operator has set.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::stand_in;
-use crate::host::{Directive, HostError, file_error, parse_directives, systemd};
+use crate::host::records::state_file;
+use crate::host::systemd::unit_files::{drop_in_names, drop_ins, file_names, in_load_path, read_text, split_name};
+use crate::host::{Directive, HostError, Target, parse_directives};
 
 /// The directories in which `systemctl enable` links the units that have `RequiredBy=` or `WantedBy=`.
 const LINK_DIRS: [(&str, &str); 2] = [("requires", "Requires"), ("wants", "Wants")];
 
-/// The directories of units, in the order of their precedence.
-pub(super) fn search_path() -> Result<Vec<PathBuf>, HostError> {
-    let shown = systemd::control().args(["show", "--property=UnitPath", "--value"]);
-    let dirs = shown.run()?.stdout_text();
-    Ok(dirs.split_whitespace().map(PathBuf::from).collect())
-}
-
-/// The prefix and the instance of a service's name. The instance may be empty.
-fn split_name(unit: &str) -> (&str, &str) {
-    let stem = unit.trim_end_matches(".service");
-    stem.split_once('@').unwrap_or((stem, ""))
-}
-
-/// The unit's name, and that of its template if it has one.
-pub(super) fn file_names(unit: &str) -> Vec<String> {
-    match split_name(unit) {
-        (_, "") => vec![unit.to_owned()],
-        (prefix, _) => vec![unit.to_owned(), format!("{prefix}@.service")],
-    }
-}
-
 /// Expands the common specifiers of systemd.unit(5), and leaves the others.
 pub(super) fn expand_specifiers(unit: &str, text: &str) -> String {
-    let (prefix, instance) = split_name(unit);
+    let (prefix, instance, _) = split_name(unit);
     let host = crate::pki::host_name();
     let specifiers = [
         ("%n", unit),
@@ -52,42 +32,36 @@ pub(super) fn expand_specifiers(unit: &str, text: &str) -> String {
 }
 
 /// The directives of `unit` in the order in which systemd would apply them without the stand-in. A link from another
-/// unit's `[Install]` section counts as a directive. `service.d` is left out, because it applies to holdfast too.
-pub(super) fn directives(search_path: &[PathBuf], unit: &str, aliases: &[String]) -> Result<Vec<Directive>, HostError> {
-    let in_search_path = |names: &[String], suffix: &str| -> Vec<PathBuf> {
-        let in_dir = |dir: &PathBuf| Vec::from_iter(names.iter().map(|name| dir.join(format!("{name}{suffix}"))));
-        search_path.iter().flat_map(in_dir).collect()
-    };
-    let (prefix, instance) = split_name(unit);
-    let mut names = file_names(unit);
+/// unit's `[Install]` section counts as a directive.
+pub(super) fn directives(target: &Target, unit: &str, aliases: &[String]) -> Result<Vec<Directive>, HostError> {
+    let is_stand_in = |path: &str, text: &str| stand_in::owns(unit, Path::new(path), text);
 
     // A file for the instance hides the template, in whichever directory it is.
-    let mut text = None;
-    for path in names.chunks(1).flat_map(|name| in_search_path(name, "")) {
-        if text.is_none() {
-            text = read(unit, &path)?;
+    let mut texts = Vec::new();
+    for path in file_names(unit).chunks(1).flat_map(|name| in_load_path(name, "")) {
+        if texts.is_empty() {
+            texts.extend(read_text(target, &path)?.filter(|text| !is_stand_in(&path, text)));
         }
     }
 
-    // `etcd-.service.d` applies to `etcd-main.service`.
-    let dashes = prefix.rmatch_indices('-');
-    names.extend(dashes.map(|(index, _)| format!("{}.service", &prefix[..=index])));
+    let mut names = drop_in_names(unit);
     names.extend(aliases.iter().filter(|alias| *alias != unit).cloned());
-    let mut drop_ins = BTreeMap::new();
-    for dir in in_search_path(&names, ".d") {
-        for name in list(&dir)?.into_iter().filter(|name| name.ends_with(".conf")) {
-            if let Some(text) = read(unit, &dir.join(&name))? {
-                drop_ins.entry(name).or_insert(text);
-            }
-        }
+    for file in drop_ins(target, &names, is_stand_in) {
+        let (_, text) = file?;
+        texts.push(text);
     }
-    let texts = text.into_iter().chain(drop_ins.into_values());
-    let mut directives = Vec::from_iter(texts.flat_map(|text| parse_directives(&expand_specifiers(unit, &text))));
+    let mut directives = Vec::from_iter(
+        texts
+            .iter()
+            .flat_map(|text| parse_directives(&expand_specifiers(unit, text))),
+    );
 
+    let (prefix, instance, _) = split_name(unit);
     for (suffix, key) in LINK_DIRS {
         let mut links = BTreeMap::new();
-        for dir in in_search_path(&names, &format!(".{suffix}")) {
-            for name in list(&dir)? {
+        for dir in in_load_path(&names, &format!(".{suffix}")) {
+            let dir = target.path(&dir);
+            for name in state_file::list(&dir)?.unwrap_or_default() {
                 let is_masked = std::fs::read_link(dir.join(&name)).is_ok_and(|to| to == Path::new("/dev/null"));
                 links.entry(name).or_insert(is_masked);
             }
@@ -104,27 +78,6 @@ pub(super) fn directives(search_path: &[PathBuf], unit: &str, aliases: &[String]
     Ok(directives)
 }
 
-/// `None` if the file is missing, or if an adoption has written it.
-fn read(unit: &str, path: &Path) -> Result<Option<String>, HostError> {
-    let text = match std::fs::read(path) {
-        Ok(content) => String::from_utf8_lossy(&content).into_owned(),
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(file_error("read", path.display())(error)),
-    };
-    Ok((!stand_in::owns(unit, path, &text)).then_some(text))
-}
-
-fn list(dir: &Path) -> Result<Vec<String>, HostError> {
-    let names = std::fs::read_dir(dir).and_then(|entries| {
-        let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
-        names.collect()
-    });
-    match names {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        names => names.map_err(file_error("read", dir.display())),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -133,17 +86,27 @@ mod tests {
     fn files_are_read_as_systemd_would_without_the_stand_in() {
         let root = tempfile::tempdir().expect("temporary directory");
         let files = [
-            ("control/etcd-db@a.service", stand_in::HEADER),
-            ("control/etcd-db@a.service.d/20.conf", stand_in::HEADER),
-            ("control/etcd-db@a.service.d/50.conf", "MemoryMax=1G"),
-            ("etc/etcd-db@a.service.d/20.conf", "After=etc.service"),
-            ("etc/etcd-db@a.service.d/20.conf.old", "After=old.service"),
-            ("etc/etcd-.service.d/10.conf", "After=prefix.service"),
-            ("etc/alias.service.d/30.conf", "After=alias.target"),
-            ("etc/etcd-db@.service.requires/key@.service", ""),
-            ("lib/etcd-db@.service", "Requires=volume@%i.service"),
-            ("lib/etcd-db@.service.d/20.conf", "After=hidden.service"),
-            ("lib/service.d/10-all.conf", "Nice=1"),
+            ("etc/systemd/system.control/etcd-db@a.service", stand_in::HEADER),
+            (
+                "etc/systemd/system.control/etcd-db@a.service.d/20.conf",
+                stand_in::HEADER,
+            ),
+            ("etc/systemd/system.control/etcd-db@a.service.d/50.conf", "MemoryMax=1G"),
+            ("etc/systemd/system/etcd-db@a.service.d/20.conf", "After=etc.service"),
+            (
+                "etc/systemd/system/etcd-db@a.service.d/20.conf.old",
+                "After=old.service",
+            ),
+            ("etc/systemd/system/etcd-.service.d/10.conf", "After=prefix.service"),
+            ("etc/systemd/system/alias.service.d/30.conf", "After=alias.target"),
+            ("etc/systemd/system/etcd-db@.service.requires/key@.service", ""),
+            ("etc/systemd/system/etcd-db@.service.wants/plain.service", ""),
+            ("usr/lib/systemd/system/etcd-db@.service", "Requires=volume@%i.service"),
+            (
+                "usr/lib/systemd/system/etcd-db@.service.d/20.conf",
+                "After=hidden.service",
+            ),
+            ("usr/lib/systemd/system/service.d/10-all.conf", "Nice=1"),
         ];
         for (name, text) in files {
             let path = root.path().join(name);
@@ -151,8 +114,8 @@ mod tests {
             std::fs::write(path, text).expect("file");
         }
 
-        let search_path = ["control", "etc", "missing", "lib"].map(|dir| root.path().join(dir));
-        let found = directives(&search_path, "etcd-db@a.service", &["alias.service".to_owned()]).expect("readable");
+        let target = Target::Tree(root.path().to_owned());
+        let found = directives(&target, "etcd-db@a.service", &["alias.service".to_owned()]).expect("readable");
         let found = Vec::from_iter(found.iter().map(|it| format!("{}={}", it.key, it.value)));
         let expected = [
             "Requires=volume@a.service",
@@ -161,6 +124,7 @@ mod tests {
             "After=alias.target",
             "MemoryMax=1G",
             "Requires=key@a.service",
+            "Wants=plain.service",
         ];
         assert_eq!(found, expected);
     }

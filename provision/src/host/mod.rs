@@ -41,7 +41,7 @@ pub(crate) use server::server_tool::{
     CheckSummary, EffectiveSettings, EtcdProcess, HistoryQuery, LogSources, ReplaySummary, RestoreOptions, ServerTool,
     ToolError,
 };
-pub(crate) use systemd::drop_ins::{
+pub(crate) use systemd::unit_files::{
     Directive, DropInSetting, parse_directives, server_drop_ins, split_words, unit_drop_ins, unreadable_drop_ins,
 };
 pub(crate) use systemd::{main_pid, server_damage, unit_state};

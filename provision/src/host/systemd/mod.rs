@@ -2,9 +2,9 @@
 
 mod crashes;
 pub(crate) mod dependents;
-pub(super) mod drop_ins;
 pub(crate) mod journal;
 mod report;
+pub(crate) mod unit_files;
 
 use std::io::ErrorKind;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Reads the drop-ins of units. The files are read directly, so that a change shows before
+//! Reads the files and the drop-ins of units. They are read directly, so that a change shows before
 //! `systemctl daemon-reload`, and in a directory tree too.
 
 use std::collections::BTreeMap;
@@ -7,14 +7,85 @@ use crate::host::records::state_file;
 use crate::host::{HostError, Target};
 use crate::paths::SERVER_UNIT;
 
-/// The directories of units. A drop-in in a later one hides a drop-in of the same name in an earlier one.
-const UNIT_DIRS: [&str; 5] = [
-    "/usr/lib/systemd/system",
-    "/run/systemd/system",
-    "/etc/systemd/system",
-    "/run/systemd/system.control",
+/// The load path of systemd.unit(5). A file in an earlier directory hides a file of the same name in a later one.
+const UNIT_DIRS: [&str; 13] = [
     "/etc/systemd/system.control",
+    "/run/systemd/system.control",
+    "/run/systemd/transient",
+    "/run/systemd/generator.early",
+    "/etc/systemd/system",
+    "/etc/systemd/system.attached",
+    "/run/systemd/system",
+    "/run/systemd/system.attached",
+    "/run/systemd/generator",
+    "/usr/local/lib/systemd/system",
+    "/usr/lib/systemd/system",
+    "/lib/systemd/system",
+    "/run/systemd/generator.late",
 ];
+
+/// The prefix and the instance of a unit's name, and its type. The instance may be empty.
+pub(crate) fn split_name(unit: &str) -> (&str, &str, &str) {
+    let (stem, kind) = unit.rsplit_once('.').unwrap_or((unit, "service"));
+    let (prefix, instance) = stem.split_once('@').unwrap_or((stem, ""));
+    (prefix, instance, kind)
+}
+
+/// The unit's name, and that of its template if it has one.
+pub(crate) fn file_names(unit: &str) -> Vec<String> {
+    match split_name(unit) {
+        (_, "", _) => vec![unit.to_owned()],
+        (prefix, _, kind) => vec![unit.to_owned(), format!("{prefix}@.{kind}")],
+    }
+}
+
+/// The names whose drop-ins apply to a unit: `etcd-.service.d` applies to `etcd-main.service`. `service.d` is left out,
+/// because it applies to all services alike.
+pub(crate) fn drop_in_names(unit: &str) -> Vec<String> {
+    let (prefix, _, kind) = split_name(unit);
+    let dashes = prefix.rmatch_indices('-');
+    let mut names = file_names(unit);
+    names.extend(dashes.map(|(index, _)| format!("{}.{kind}", &prefix[..=index])));
+    names
+}
+
+/// The paths that `names` with `suffix` can have on the target, in the order of their precedence.
+pub(crate) fn in_load_path(names: &[String], suffix: &str) -> Vec<String> {
+    let in_dir = |dir: &str| Vec::from_iter(names.iter().map(|name| format!("{dir}/{name}{suffix}")));
+    UNIT_DIRS.into_iter().flat_map(in_dir).collect()
+}
+
+/// `None` if the file is missing. A comment in another encoding does not keep systemd from reading the rest.
+pub(crate) fn read_text(target: &Target, path: &str) -> Result<Option<String>, HostError> {
+    let content = state_file::read_bytes(&target.path(path))?;
+    Ok(content.map(|content| String::from_utf8_lossy(&content).into_owned()))
+}
+
+/// The path and the text of each drop-in of `names`, in the order in which systemd applies them, and the errors of those
+/// that cannot be read. `is_ignored` gets a path and a text; such a file counts as missing.
+pub(crate) fn drop_ins(
+    target: &Target,
+    names: &[String],
+    is_ignored: impl Fn(&str, &str) -> bool,
+) -> Vec<Result<(String, String), HostError>> {
+    let (mut files, mut errors) = (BTreeMap::new(), Vec::new());
+    for dir in in_load_path(names, ".d") {
+        let listed = state_file::list(&target.path(&dir)).unwrap_or_else(|error| {
+            errors.push(Err(error));
+            None
+        });
+        for name in listed.into_iter().flatten().filter(|name| name.ends_with(".conf")) {
+            let path = format!("{dir}/{name}");
+            let file = match read_text(target, &path) {
+                Ok(Some(text)) if !is_ignored(&path, &text) => Ok((path, text)),
+                Ok(_) => continue,
+                Err(error) => Err(error),
+            };
+            files.entry(name).or_insert(file);
+        }
+    }
+    errors.into_iter().chain(files.into_values()).collect()
+}
 
 /// One word of an assignment: `Environment=A=1 B=2` has two.
 #[derive(Debug, PartialEq, Eq)]
@@ -40,26 +111,10 @@ pub(crate) fn unreadable_drop_ins(target: &Target, unit: &str) -> Vec<HostError>
 }
 
 fn read(target: &Target, unit: &str) -> (Vec<DropInSetting>, Vec<HostError>) {
-    let (mut files, mut errors) = (BTreeMap::new(), Vec::new());
-    for dir in UNIT_DIRS.map(|dir| format!("{dir}/{unit}.d")) {
-        match state_file::list(&target.path(&dir)) {
-            Ok(names) => {
-                let names = names.into_iter().flatten().filter(|name| name.ends_with(".conf"));
-                files.extend(names.map(|name| (name.clone(), format!("{dir}/{name}"))));
-            }
-            Err(error) => errors.push(error),
-        }
-    }
-
-    let mut settings = Vec::new();
-    for file in files.values() {
-        match state_file::read_bytes(&target.path(file)) {
-            // A comment in another encoding does not keep systemd from reading the rest.
-            Ok(content) => parse(
-                file,
-                &String::from_utf8_lossy(&content.unwrap_or_default()),
-                &mut settings,
-            ),
+    let (mut settings, mut errors) = (Vec::new(), Vec::new());
+    for file in drop_ins(target, &drop_in_names(unit), |_, _| false) {
+        match file {
+            Ok((path, text)) => parse(&path, &text, &mut settings),
             Err(error) => errors.push(error),
         }
     }
