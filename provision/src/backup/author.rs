@@ -11,6 +11,7 @@ use crate::config::Spec;
 use crate::host::file_error;
 use crate::host::maintenance::runs::write_state_file;
 use crate::host::records::state::Sha256Hex;
+use crate::host::records::state_file;
 use crate::pki;
 
 /// The file in the maintenance directory with the random part of the ID. Machines from one template often have the same
@@ -34,7 +35,12 @@ impl Author {
     /// Until [`Author::create_id`] has run, the name stands in for the random part.
     pub(crate) fn of_host(spec: &Spec, state: &Path) -> Author {
         let name = spec.fixed_name().map_or_else(pki::host_name, str::to_owned);
-        let random = std::fs::read_to_string(state.join(RANDOM_FILE)).unwrap_or_else(|_| name.clone());
+        let random = match state_file::read_bytes(&state.join(RANDOM_FILE)) {
+            Ok(Some(content)) => String::from_utf8_lossy(&content).into_owned(),
+            Ok(None) => name.clone(),
+            // The provisional ID may be that of another machine from the same template, whose backups must stay.
+            Err(_) => format!("{name} with an unreadable ID"),
+        };
         let machine = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
         let hash = Sha256Hex::of(format!("{machine}{random}").as_bytes());
         let record = MachineRecord::read(state).map(|record| match record {
@@ -61,5 +67,27 @@ impl Author {
         let random = getrandom::u64()
             .map_err(|error| file_error("create", path.display())(std::io::Error::other(error.to_string())))?;
         Ok(write_state_file(&path, format!("{random:016x}\n").as_bytes())?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_with_a_damaged_id_is_not_taken_for_a_namesake_without_one() {
+        let spec = crate::config::parse("", None).expect("valid");
+        let state = tempfile::tempdir().expect("temporary directory");
+        let (path, id) = (state.path().join(RANDOM_FILE), || {
+            Author::of_host(&spec, state.path()).id
+        });
+        let provisional = id();
+
+        std::fs::write(&path, b"\xff\xfe").expect("a file");
+        assert_ne!(id(), provisional);
+
+        std::fs::remove_file(&path).expect("removed");
+        std::fs::create_dir(&path).expect("a directory");
+        assert_ne!(id(), provisional);
     }
 }

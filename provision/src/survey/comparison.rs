@@ -172,6 +172,11 @@ impl Comparison {
 
     /// What continuing with `chosen` loses from sources with another history. Two histories cannot be merged.
     pub(crate) fn diverged_losses(&self, chosen: &Source) -> Vec<Loss> {
+        // An unreadable record may be the one that shows where a source has parted from the chosen data.
+        let doubt = self.surveys.iter().find_map(|(host, survey)| {
+            let why = survey.ancestor_error.as_ref()?;
+            Some(format!(" (on {host}, {why})"))
+        });
         let loss = |(host, source): (&str, &Source)| {
             // In the chosen log, a later leader has replaced the uncommitted entries that the chosen data lacks.
             let (cluster, position) = (source.origin.cluster, source.position);
@@ -184,14 +189,15 @@ impl Comparison {
                 Some(common) if revision <= common => return None,
                 Some(common) => format!("has up to {}", writes(revision - common)),
                 // The backups of a replaced cluster stay where they are, so only a member's data is given up.
-                None if source.kind != SourceKind::Member => return None,
+                None if source.kind != SourceKind::Member && doubt.is_none() => return None,
                 None => format!("is at revision {revision}, and may have writes"),
             };
             Some(Loss {
                 consent: Consent::Discard(cluster.to_string()),
                 text: format!(
-                    "{host}: {} of cluster {cluster} {amount} that the chosen data lacks",
-                    source.description
+                    "{host}: {} of cluster {cluster} {amount} that the chosen data lacks{}",
+                    source.description,
+                    doubt.as_deref().unwrap_or_default()
                 ),
             })
         };
@@ -306,6 +312,38 @@ mod tests {
             ..Survey::default()
         };
         (host.to_owned(), survey)
+    }
+
+    #[test]
+    fn damaged_ancestor_keeps_the_consent_for_later_backups_of_the_former_cluster() {
+        let (_, mut former) = member("former", Position::committed(2, 120, 120));
+        former.sources[0].kind = SourceKind::Backup;
+        let (_, mut successor) = member("successor", Position::committed(2, 5, 1005));
+        successor.sources[0].origin.cluster = ClusterId(2);
+
+        let consents = |ancestor, ancestor_error| {
+            let own = Survey {
+                ancestor,
+                ancestor_error,
+                ..successor.clone()
+            };
+            let comparison = Comparison {
+                surveys: vec![("former".to_owned(), former.clone()), ("successor".to_owned(), own)],
+                wanted: None,
+            };
+            let losses = comparison.diverged_losses(&successor.sources[0]);
+            Vec::from_iter(losses.into_iter().map(|loss| loss.consent))
+        };
+        let ancestor = Ancestor {
+            origin: former.sources[0].origin,
+            revision: 100,
+            successor: ClusterId(2),
+            first_revision: None,
+        };
+        let expected = [Consent::Discard(ClusterId(1).to_string())];
+        assert_eq!(consents(Some(ancestor), None), expected);
+        assert_eq!(consents(None, Some("it is damaged".to_owned())), expected);
+        assert!(consents(None, None).is_empty());
     }
 
     #[test]

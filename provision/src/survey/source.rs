@@ -36,6 +36,9 @@ pub(crate) struct Survey {
     pub(crate) voters: Vec<String>,
     /// The data with which this host has last restored or recovered a cluster.
     pub(crate) ancestor: Option<Ancestor>,
+    /// Why the record of that data cannot be read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ancestor_error: Option<String>,
     /// The stored writes that the member lacks, unless the operator has given them up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ahead: Option<Ahead>,

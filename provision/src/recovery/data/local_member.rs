@@ -135,14 +135,20 @@ impl<'a> LocalMember<'a> {
 
     /// All peer URLs known on this host, each with the name of its member: from the configuration, from earlier runs, and
     /// from the member's own data. Only that data reflects every membership change, but it may be the reason for the
-    /// restore, so whatever cannot be read is left out.
-    pub(crate) fn known_peers(&self, tool: &ServerTool) -> BTreeMap<String, String> {
+    /// restore, so it is left out if it cannot be read.
+    ///
+    /// # Errors
+    /// When the state of the earlier runs cannot be read. It may name the only members that still run.
+    pub(crate) fn known_peers(&self, tool: &ServerTool) -> Result<BTreeMap<String, String>, CommandError> {
         let configured = self.spec.cluster.listed().iter();
         let mut peers: BTreeMap<_, _> = configured
             .map(|member| (member.peer.to_string(), member.name.to_string()))
             .collect();
 
-        let record = self.host.as_ref().and_then(|host| recorded_state(host).ok()?.cluster);
+        let record = match &self.host {
+            Some(host) => recorded_state(host)?.cluster,
+            None => None,
+        };
         let recorded = record.into_iter().flat_map(|record| record.members);
         peers.extend(recorded.map(|member| (member.peer, member.name)));
 
@@ -153,7 +159,7 @@ impl<'a> LocalMember<'a> {
         {
             peers.extend(member.peer_urls.iter().map(|url| (url.clone(), member.label())));
         }
-        peers
+        Ok(peers)
     }
 
     /// The cluster that this host has last joined or created.
@@ -247,5 +253,34 @@ impl<'a> LocalMember<'a> {
             host.wait_until_serving(&MemberAddress::local(self.spec), SERVE_TIMEOUT)?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paths::STATE_FILE;
+
+    #[test]
+    fn damaged_state_is_not_taken_for_a_host_without_peers() {
+        let root = tempfile::tempdir().expect("temporary directory");
+        let host = RealHost::open(Some(root.path())).expect("a tree");
+        let state = host.target().path(STATE_FILE);
+        std::fs::create_dir_all(host::parent_dir(&state)).expect("a directory");
+        std::fs::write(&state, "{").expect("a file");
+
+        let member = LocalMember {
+            spec: &crate::config::parse("", None).expect("valid"),
+            arguments: &ServiceArguments {
+                no_service: false,
+                data_dir: None,
+                wal_dir: None,
+            },
+            host: Some(host),
+            active: false,
+        };
+        let tool = ServerTool::new(&root.path().join("holdfast"));
+        let error = member.known_peers(&tool).expect_err("the state is damaged");
+        assert!(error.to_string().contains(STATE_FILE), "{error}");
     }
 }

@@ -23,7 +23,7 @@ use crate::config::{ClusterId, MemberId, Spec, StoragePrefix, cluster_id_from_fl
 use crate::host::maintenance::runs::write_state_file;
 use crate::host::network::OwnUrls;
 use crate::host::records::state_file;
-use crate::host::{MemberDirs, ServerTool};
+use crate::host::{HostError, MemberDirs, ServerTool};
 use crate::invocation::arguments::TestPaths;
 use crate::output::{Output, StepStatus};
 use crate::recovery::data::local_member::{LocalMember, ServiceArguments};
@@ -107,10 +107,10 @@ impl<'a> Rebuild<'a> {
         self.initial_cluster.split(',').all(is_own)
     }
 
+    /// Also true if that is unknown.
     pub(crate) fn had_other_members(&self) -> bool {
-        self.peers()
-            .keys()
-            .any(|peer| self.own.advertised.split(',').all(|own| own != peer))
+        let is_own = |peer: &String| self.own.advertised.split(',').any(|own| own == peer);
+        !self.peers().is_ok_and(|peers| peers.keys().all(is_own))
     }
 
     pub(super) fn open<'b>(&'b self, reachable: &'b Spec) -> Result<Recovery<'b>, BackupError> {
@@ -137,8 +137,8 @@ impl<'a> Rebuild<'a> {
     }
 
     /// The peer URLs of the previous cluster and of the new one, with the names of their members.
-    fn peers(&self) -> BTreeMap<String, String> {
-        let mut peers = self.member.known_peers(&self.tool);
+    fn peers(&self) -> Result<BTreeMap<String, String>, CommandError> {
+        let mut peers = self.member.known_peers(&self.tool)?;
         let listed = self
             .initial_cluster
             .split(',')
@@ -147,7 +147,7 @@ impl<'a> Rebuild<'a> {
 
         // A server that waits for a quorum locks its data, but lists the members at its peer URL.
         peers.extend(own_peer(self.spec).map(|peer| (peer, self.own.name.clone())));
-        peers
+        Ok(peers)
     }
 
     /// Refuses if another member has a leader. One in the cluster that the restore of `selected` creates is accepted.
@@ -156,6 +156,7 @@ impl<'a> Rebuild<'a> {
         stopping: &[String],
         selected: Option<&SelectedSnapshot>,
     ) -> Result<Vec<Contact>, CommandError> {
+        let peers = self.peers()?;
         let bar = self.output.bar(PHASE);
         bar.message("checking whether the cluster is running without this host");
         let new = selected.map(|selected| {
@@ -165,7 +166,7 @@ impl<'a> Rebuild<'a> {
                 own: &self.own.advertised,
             }
         });
-        let contacts = peers::probe_members(self.spec, self.peers(), stopping, new.as_ref());
+        let contacts = peers::probe_members(self.spec, peers, stopping, new.as_ref());
         bar.clear();
         contacts
     }
@@ -308,8 +309,8 @@ impl<'a> Rebuild<'a> {
     }
 
     /// Without the record, a former member that returns is only said to have an unknown number of further writes.
-    pub(super) fn ancestor(&self) -> Option<Ancestor> {
-        state_file::read(&self.state_dir().join(ANCESTOR_FILE)).ok().flatten()
+    pub(super) fn ancestor(&self) -> Result<Option<Ancestor>, HostError> {
+        state_file::read(&self.state_dir().join(ANCESTOR_FILE))
     }
 }
 

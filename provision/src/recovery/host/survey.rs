@@ -45,7 +45,10 @@ impl Rebuild<'_> {
         } else {
             self.without_failing_bucket()
         };
-        survey.ancestor = self.ancestor();
+        match self.ancestor() {
+            Ok(ancestor) => survey.ancestor = ancestor,
+            Err(error) => survey.ancestor_error = Some(error.to_string()),
+        }
         let recovery = self.open(&reachable)?;
         let selection = BackupSelection {
             cluster,

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::applications::{authentication, single_host};
 use crate::client::{MemberAddress, MemberClient, MemberStatus, MembershipClient};
-use crate::command::{CommandError, ErrorKind, Hint};
+use crate::command::{CommandError, ErrorKind, Failure, Hint};
 use crate::config::{Cluster, Spec};
 use crate::existing_etcd::{AdoptionRecord, purge_guard};
 use crate::invocation::arguments::ConfigVersion;
@@ -51,13 +51,22 @@ pub(crate) fn execute(
             }
             FinalStep::FinishFirstBoot => first_boot_state::mark_done("an operator")?,
             FinalStep::ProtectAdoptedMember => {
-                let adoption = AdoptionRecord::completed()?;
-                purge_guard::install_if_missing(spec, adoption.is_some())?;
-                if let Some(adoption) = adoption {
-                    let warnings = adoption.keeper.add_missing_inheritance()?;
-                    adoption.keeper.protect_member(spec.data_dir.as_path())?;
-                    for warning in warnings {
-                        output.log(StepStatus::Warning, "adopt", &warning, json!({}));
+                let adoption = AdoptionRecord::completed();
+                purge_guard::install_if_missing(spec, !matches!(adoption, Ok(None)))?;
+                match adoption {
+                    Ok(None) => {}
+                    Ok(Some(adoption)) => {
+                        let warnings = adoption.keeper.add_missing_inheritance()?;
+                        adoption.keeper.protect_member(spec.data_dir.as_path())?;
+                        for warning in warnings {
+                            output.log(StepStatus::Warning, "adopt", &warning, json!({}));
+                        }
+                    }
+                    // A recovery must not fail for this record, and the next plan has the step again.
+                    Err(error) => {
+                        is_complete = false;
+                        let text = format!("the member may not be protected from etcd: {}", error.with_advice());
+                        outcome = (StepStatus::Warning, text);
                     }
                 }
             }

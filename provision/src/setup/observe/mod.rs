@@ -22,8 +22,8 @@ use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::Spec;
 use crate::existing_etcd::{AdoptionRecord, purge_guard};
-use crate::host::disk_steps;
 use crate::host::network::OwnUrls;
+use crate::host::{HostError, disk_steps};
 use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
 use crate::invocation::prepare::{PreparedTarget, prepare};
 use crate::paths::SERVER_UNIT;
@@ -120,13 +120,6 @@ pub(crate) fn member_with(
     clients: single_host::Difference,
 ) -> Result<MemberFacts, CommandError> {
     let (spec, facts) = (&prepared.configuration.spec, &prepared.facts);
-
-    // An earlier release has adopted the member, or an installer has run since. Only root can read the record.
-    let is_unprotected = || {
-        let adoption = AdoptionRecord::completed().ok().flatten();
-        purge_guard::is_missing(spec, adoption.is_some())
-            || adoption.is_some_and(|adoption| !adoption.keeper.is_member_protected(spec.data_dir.as_path()))
-    };
     Ok(MemberFacts {
         listed_peer_urls: status.as_ref().and_then(|status| peer_urls(spec, status).ok()),
         status,
@@ -136,11 +129,24 @@ pub(crate) fn member_with(
             .map(str::to_owned)
             .collect(),
         has_data: has_data(spec),
-        is_unprotected: facts.is_live() && is_unprotected(),
+        is_unprotected: facts.is_live() && is_unprotected(spec, AdoptionRecord::completed()),
         clients,
         may_lack_authentication: false,
         is_first_boot_pending: first_boot_state::is_pending(),
     })
+}
+
+/// An earlier release has adopted the member, or an installer has run since.
+fn is_unprotected(spec: &Spec, adoption: Result<Option<AdoptionRecord>, HostError>) -> bool {
+    let adoption = match adoption {
+        Ok(adoption) => adoption,
+        // Only root can read the record, and only root can protect the member.
+        Err(HostError::File { source, .. }) if source.kind() == std::io::ErrorKind::PermissionDenied => None,
+        // The step reports the error.
+        Err(_) => return true,
+    };
+    purge_guard::is_missing(spec, adoption.is_some())
+        || adoption.is_some_and(|adoption| !adoption.keeper.is_member_protected(spec.data_dir.as_path()))
 }
 
 fn clients(prepared: &PreparedTarget) -> Result<single_host::Difference, CommandError> {
@@ -172,4 +178,17 @@ pub(super) fn peer_urls(spec: &Spec, status: &MemberStatus) -> Result<Vec<String
     let own = members.into_iter().find(|member| member.id == status.member_id);
     own.map(|own| own.peer_urls)
         .ok_or_else(|| CommandError::failed("the cluster does not list this member"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_with_a_damaged_adoption_record_does_not_count_as_protected() {
+        let spec = crate::config::parse("", None).expect("valid");
+        let damaged = crate::host::records::state_file::parse("adopted.json".as_ref(), b"{");
+        assert!(is_unprotected(&spec, damaged));
+        assert!(!is_unprotected(&spec, Ok(None)));
+    }
 }
