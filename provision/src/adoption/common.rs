@@ -11,7 +11,7 @@ use crate::maintenance::rolling::RollingError;
 use crate::paths;
 use crate::setup::execute::ApplyError;
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct AdoptArguments {
     /// Print the configuration and the steps, and change nothing
     #[arg(long, visible_alias = "dry-run")]
@@ -43,6 +43,20 @@ pub(crate) struct AdoptArguments {
     /// For holdfast.service: take the data back from etcd's installer
     #[arg(long, hide = true, conflicts_with_all = ["plan", "back"])]
     pub(super) hook: Option<Hook>,
+}
+
+impl AdoptArguments {
+    /// For a takeover to which the operator has agreed on another machine.
+    pub(crate) fn confirmed(data_dir: Option<PathBuf>, unmanaged: bool, wait: TimeSpan, pause: TimeSpan) -> Self {
+        AdoptArguments {
+            data_dir,
+            yes: true,
+            unmanaged,
+            wait,
+            pause: Some(pause),
+            ..AdoptArguments::default()
+        }
+    }
 }
 
 /// When the unit of an adopted member runs provision: before the server's start, or after its exit.

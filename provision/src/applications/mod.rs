@@ -27,7 +27,7 @@ use crate::pki::{Applications, CertDir, application_of, common_name};
 pub(crate) const LOCKOUT: &str =
     "the file turns off client certificates, without which no user could log in, not even root";
 
-/// The standard input of `provision set-clients`, as JSON.
+/// The users and the renewals that a host should have. `provision deploy` sends this as a request.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct WantedClients {
     #[serde(flatten)]

@@ -9,7 +9,7 @@ use crate::command::CommandError;
 use crate::config::{Remote, Spec};
 use crate::invocation::arguments::TestPaths;
 
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub(crate) struct BackupDirArguments {
     /// The backup directory; defaults to backup.dir
     #[arg(long, value_name = "DIR")]

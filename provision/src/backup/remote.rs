@@ -78,6 +78,12 @@ impl RemoteBackupInfo {
     pub(crate) fn may_be_valid(&self) -> bool {
         self.verified || (self.is_complete && self.unreadable.is_some())
     }
+
+    /// Why a complete backup cannot be read.
+    pub(crate) fn read_error(&self) -> Option<String> {
+        let why = self.unreadable.as_ref().filter(|_| self.is_complete)?;
+        Some(format!("{} cannot be read: {why}", self.name))
+    }
 }
 
 /// Opens the store of a remote.

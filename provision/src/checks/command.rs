@@ -15,7 +15,7 @@ use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
 use crate::invocation::prepare::{WhenMissing, applied_configuration, configuration, lock_host};
 use crate::output::{Output, StepStatus};
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct CheckArguments {
     /// Fix what can be undone: kernel settings and time synchronisation
     #[arg(
@@ -41,9 +41,22 @@ pub(crate) struct CheckArguments {
     /// Use this run's disk measurements as the new baseline
     #[arg(long)]
     new_baseline: bool,
-    /// Check new settings for a running member: probe no disk, and save no report; used by provision deploy
-    #[arg(long, hide = true, conflicts_with_all = ["fix", "new_baseline"])]
+    /// Check new settings for a running member: probe no disk, and save no report.
+    #[arg(skip)]
     settings_only: bool,
+}
+
+impl CheckArguments {
+    pub(crate) fn for_deploy(settings_only: bool) -> CheckArguments {
+        CheckArguments {
+            settings_only,
+            ..CheckArguments::default()
+        }
+    }
+
+    pub(crate) fn fixes(&self) -> bool {
+        self.fix.is_some()
+    }
 }
 
 /// What `--fix` does.

@@ -42,7 +42,6 @@ pub(crate) struct Finding {
 /// A finding in the JSON output, which `provision deploy` reads.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct FindingEvent {
-    // A name and no `CheckId`, because a host of another release may have other checks.
     pub(crate) check: String,
     pub(crate) status: Verdict,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -54,6 +53,20 @@ pub(crate) struct FindingEvent {
     recommendation: Option<String>,
     #[serde(default)]
     numbers: Value,
+}
+
+/// With its advice.
+impl std::fmt::Display for FindingEvent {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let FindingEvent {
+            check,
+            value,
+            threshold,
+            fix,
+            ..
+        } = self;
+        write!(formatter, "check {check} found {value} (wanted: {threshold}); {fix}")
+    }
 }
 
 impl Finding {

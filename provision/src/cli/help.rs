@@ -40,7 +40,7 @@ const MAIN: [Group; 4] = [
 const FURTHER: [Group; 4] = [
     (
         "Steps that deploy and recover take for you",
-        &["join", "replace", "remove", "recover-quorum", "restart", "pki", "token"],
+        &["join", "replace", "remove", "restart", "pki", "token"],
     ),
     (
         "Commands that units and timers run",

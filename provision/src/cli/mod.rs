@@ -7,6 +7,7 @@ mod hint_tests;
 mod manual;
 #[cfg(test)]
 mod reference_tests;
+mod request;
 mod rules;
 #[cfg(test)]
 mod rules_tests;
@@ -15,7 +16,6 @@ mod schema_tests;
 mod table;
 
 use std::ffi::OsString;
-use std::path::Path;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -29,7 +29,7 @@ use crate::backup::commands as backup;
 use crate::checks::command as check;
 use crate::command::{CommandError, rerun};
 use crate::deploy::commands::{
-    all_hosts, create_backup, deploy, init_config, inspect, issue, rotate_ca, set_clients, starter, teardown,
+    all_hosts, create_backup, deploy, init_config, issue, rotate_ca, starter, status as cluster_status, teardown,
     update_os as update_all_hosts,
 };
 use crate::exit_code::Exit;
@@ -39,7 +39,7 @@ use crate::membership::commands::{join, remove, repair};
 use crate::output::{Output, print_clap_error};
 use crate::pki::commands as pki;
 use crate::pki::commands::token;
-use crate::recovery::commands::{recover, restore, step};
+use crate::recovery::commands::{recover, restore};
 use crate::remote::SHORT_LIMIT;
 use crate::setup::commands::{apply, bootstrap, plan, reload, render, retry_start};
 use crate::status::commands::{console, greet, members, metrics, report, status, status_unit};
@@ -77,12 +77,9 @@ enum Command {
     Deploy(deploy::DeployArguments),
     /// Stop and disable a whole cluster over ssh, and make a last backup with every acknowledged write
     Teardown(teardown::TeardownArguments),
-    /// Print this host's state for provision deploy
+    /// Serve a request of a command with a cluster's file; run over ssh by a provision of the same release
     #[command(hide = true)]
-    Inspect,
-    /// Set the users of the clients for provision deploy
-    #[command(hide = true)]
-    SetClients,
+    Request(request::RequestArguments),
     /// Write all files into a directory, laid out as on the target, and change nothing else
     Render(render::RenderArguments),
     /// Print what apply would do
@@ -139,11 +136,6 @@ enum Command {
     Restore(restore::RestoreArguments),
     /// Get back to a healthy cluster after a lost member, a lost quorum or a total loss, with the newest data
     Recover(recover::RecoverArguments),
-    /// Like recover, but always continue with one member alone
-    RecoverQuorum(recover::RecoverQuorumArguments),
-    /// Run one step of provision recover --cluster
-    #[command(hide = true)]
-    RecoveryStep(step::StepArguments),
     /// List the commands that the help leaves out: single steps, commands of units, and tools
     Commands,
     /// Export host metrics for node exporter: backups, certificates, drift, checks
@@ -175,21 +167,15 @@ pub(crate) fn definition() -> clap::Command {
     help::with_grouped_commands(CommandLine::command())
 }
 
-/// Replaces the error of a command for backups that was given `--cluster FILE`, but runs only on a host. On some of them,
-/// `--cluster` is the earlier spelling of `--from-cluster ID`.
+/// Replaces the error of a command for backups that was given `--cluster FILE`, but runs only on a host.
 fn explain_cluster_flag(error: clap::Error, arguments: &[OsString]) -> clap::Error {
-    let context = |kind| error.get(kind).map(ContextValue::to_string).unwrap_or_default();
-    let (flag, value) = (context(ContextKind::InvalidArg), context(ContextKind::InvalidValue));
-    let is_cluster_file = match error.kind() {
-        ErrorKind::UnknownArgument => flag == "--cluster",
-        ErrorKind::ValueValidation => {
-            flag.starts_with("--from-cluster") && Path::new(&value).extension().is_some_and(|end| end == "toml")
-        }
-        _ => false,
-    };
+    let flag = error.get(ContextKind::InvalidArg).map(ContextValue::to_string);
+    if error.kind() != ErrorKind::UnknownArgument || flag.as_deref() != Some("--cluster") {
+        return error;
+    }
     let advice = match arguments.get(1).and_then(|command| command.to_str()) {
-        Some("backup") if is_cluster_file => "Run it without --cluster, on one of the hosts",
-        Some("restore") if is_cluster_file => "To restore a whole cluster, run: provision deploy FILE --restore",
+        Some("backup") => "Run it without --cluster, on one of the hosts",
+        Some("restore") => "To restore a whole cluster, run: provision deploy FILE --restore",
         _ => return error,
     };
     let text = format!("this command does not take a cluster's file. {advice}\n");
@@ -238,12 +224,17 @@ fn execute(
     invocation.check_global_flags()?;
     invocation.refuse_cluster_file_as_config(&line.global.config)?;
     invocation.begin();
+    if let Command::Request(arguments) = &line.command {
+        return request::run(arguments, output);
+    }
     rerun::remember(words);
 
     if let Some(OnCluster::Forward(scope)) = invocation.properties.cluster
         && let Some(file) = invocation.cluster_file()
     {
-        return all_hosts::run_in_turn(&ClusterCall::forwarding(file, words), scope, output);
+        let only_checks = matches!(&line.command, Command::Check(arguments) if !arguments.local.fixes());
+        let is_change = invocation.may_change() && !only_checks;
+        return all_hosts::run_in_turn(&ClusterCall::forwarding(file, words), scope, is_change, output);
     }
 
     let global = &line.global;
@@ -254,9 +245,8 @@ fn execute(
             restore::run_on_cluster(arguments, what, output)
         }
         Command::Deploy(arguments) => deploy::run(arguments, output),
-        Command::SetClients => set_clients::run(global, output),
         Command::Teardown(arguments) => teardown::run(arguments, output),
-        Command::Inspect => inspect::run(global, output),
+        Command::Request(_) => unreachable!("it was served above"),
         Command::Render(arguments) => render::run(global, arguments, output),
         Command::Plan(arguments) => plan::run(global, arguments, output),
         Command::Apply(arguments) => apply::run(global, arguments, output),
@@ -277,6 +267,9 @@ fn execute(
         Command::FirstBoot(arguments) => first_boot::run(global, arguments, output),
         Command::GrowData => grow_data::run(global, output),
         Command::RetryStart => retry_start::run(global, output),
+        Command::Status(arguments) if let Some(file) = &arguments.all_hosts.cluster => {
+            cluster_status::run(file, arguments.all, output)
+        }
         Command::Status(arguments) => status::run(global, arguments, output),
         Command::Greet(arguments) if arguments.console => console::run(global),
         Command::Greet(_) => greet::run(global, output),
@@ -284,8 +277,8 @@ fn execute(
         Command::Defrag(arguments) => defrag::run(global, &arguments.local, output),
         Command::Restart(arguments) => restart::run(global, &arguments.local, output),
         Command::Upgrade(arguments) => upgrade::run(global, arguments, output),
-        Command::UpdateOs(arguments) => match arguments.cluster_call() {
-            Some(call) => update_all_hosts::run(&call, arguments.plan, output),
+        Command::UpdateOs(arguments) => match &arguments.all_hosts.cluster {
+            Some(file) => update_all_hosts::run(file, arguments, output),
             None => update_os::run(global, arguments, output),
         },
         Command::Lock(command) => lock::run(global, command, output),
@@ -298,9 +291,7 @@ fn execute(
         Command::Backup(command) => backup::run(global, command, output),
         Command::Restore(arguments) => restore::run(global, arguments, output),
         Command::Recover(arguments) => recover::run(global, arguments, output),
-        Command::RecoveryStep(arguments) => step::run(global, arguments, output),
         Command::Commands => Ok(help::list_further_commands(&definition(), output)),
-        Command::RecoverQuorum(arguments) => recover::run_for_quorum(global, arguments, output),
         Command::Metrics(arguments) => metrics::run(global, arguments, output),
         Command::Pki(pki::PkiCommand::RotateCa(arguments)) if let Some(file) = &arguments.cluster => {
             rotate_ca::run(file, arguments, output)
@@ -338,7 +329,6 @@ mod tests {
             );
         }
         assert!(!is_explained("provision plan --cluster cluster.toml"));
-        assert!(!is_explained("provision restore --cluster no-id"));
         assert!(!is_explained("provision backup drill --clutter"));
     }
 }

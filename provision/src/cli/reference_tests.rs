@@ -91,7 +91,7 @@ fn commands(name: &str, command: &clap::Command, earlier: &[&clap::Command]) -> 
     let summary = command.get_about().expect("a summary");
     let mut text = format!("\n## {name}\n\n{summary}.\n");
 
-    // A variant of another command, such as `recover-quorum`, links to that command's table instead of repeating it.
+    // A variant of another command links to that command's table instead of repeating it.
     let mut rows = arguments(command);
     let original = earlier.iter().find(|other| {
         let shared = arguments(other);

@@ -112,6 +112,11 @@ impl<'a> Invocation<'a> {
         }
     }
 
+    pub(super) fn may_change(&self) -> bool {
+        let is_plan = self.properties.plan.is_some() && self.arguments.get_flag("plan");
+        self.properties.changes != Changes::Nothing && !is_plan
+    }
+
     fn is_given(&self, flag: &str) -> bool {
         self.arguments.value_source(flag) == Some(ValueSource::CommandLine)
     }

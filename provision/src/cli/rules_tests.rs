@@ -48,7 +48,7 @@ fn required_arguments(name: &str) -> &'static str {
         "init-config --import" => "--hosts x",
         "completion" => "bash",
         "package-hook" => "installed",
-        "recovery-step" => "check",
+        "request" => "0.0.0 Inspect",
         // Only with this flag does it accept `--plan`.
         "check" => "--fix",
         _ => "",

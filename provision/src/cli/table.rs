@@ -34,8 +34,7 @@ pub(super) const COMMANDS: &[Properties] = &[
 
     row("deploy", HostsAndCallerFiles).cluster(Own).plan(Pending).locks(&[Deploy]),
     row("teardown", Hosts).cluster(Own).plan(Pending).locks(&[Deploy]),
-    row("inspect", Nothing).reads(Edited),
-    row("set-clients", Hosts).reads(Applied),
+    row("request", Hosts).locks(IN_TURN),
 
     row("join", Hosts).reads(Edited).plan(Pending).locks(IN_TURN),
     row("replace", Hosts).reads(Edited).plan(Pending).locks(IN_TURN),
@@ -67,8 +66,6 @@ pub(super) const COMMANDS: &[Properties] = &[
     row("backup keygen", CallerFiles),
     row("restore", Hosts).reads(Applied).plan(Pending).locks(IN_TURN),
     row("recover", Hosts).reads(Applied).cluster(Own).plan(Pending).locks(&[Deploy, Cluster, Host, Maintenance]),
-    row("recovery-step", Hosts).reads(Applied).locks(&[Host, Maintenance]),
-    row("recover-quorum", Hosts).reads(Applied).cluster(Own).plan(Pending).locks(&[Deploy, Cluster, Host, Maintenance]),
 
     // A host needs its certificates before a configuration with TLS can be applied.
     row("pki init", Hosts).reads(Edited).locks(&[Host]),

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use provision_base::hint::{Hint, with_hints};
+use serde::{Deserialize, Serialize};
 
 use crate::exit_code::Exit;
 
@@ -27,7 +28,7 @@ pub(crate) trait Failure: Error + Send + Sync + 'static {
 }
 
 /// What kind of problem has ended a command. It alone determines the exit code.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ErrorKind {
     /// No other kind describes it.
     Failed,
@@ -81,8 +82,7 @@ impl ErrorKind {
         }
     }
 
-    /// The key `kind` in the JSON output. Other releases read it, so these names stay. For `other`, the exit code says
-    /// more.
+    /// The key `kind` in the JSON output. For `other`, the exit code says more.
     pub(crate) fn json_name(self) -> &'static str {
         match self {
             ErrorKind::Usage => "usage",

@@ -5,6 +5,7 @@ use std::fmt;
 use std::io::IsTerminal;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::confirm::{confirm, prompt_for_name};
@@ -12,7 +13,7 @@ use crate::command::{CommandError, Hint, ShellCommand, rerun, shell_command};
 use crate::output::{Output, StepStatus};
 
 /// The operator's consent to one destructive step.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Consent {
     /// The client with this name may lose access.
     Revoke(String),

@@ -43,3 +43,9 @@ pub(crate) fn with<W: fmt::Display>(flags: impl IntoIterator<Item = W>) -> Shell
 pub(crate) fn hint(purpose: &str, flags: &[&str]) -> Hint {
     Hint::run(purpose, with(flags))
 }
+
+/// Whether the advice is the same command, with or without further flags.
+pub(crate) fn is_repeated_by(hint: &Hint) -> bool {
+    let command = hint.command.as_ref();
+    command.is_some_and(|command| command.words().starts_with(same_command().words()))
+}

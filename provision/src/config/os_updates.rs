@@ -4,7 +4,7 @@ use std::fmt;
 
 use clap::ValueEnum;
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::load::Validator;
 use super::spanned::Spanned;
@@ -35,7 +35,7 @@ pub(crate) struct OsUpdates {
 }
 
 /// When `provision update-os` reboots the host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ValueEnum, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ValueEnum, JsonSchema, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum RebootPolicy {
     /// If an installed update takes effect only after a reboot

@@ -12,7 +12,7 @@ use super::raw::{span_of, spanned_or};
 use super::spanned::Spanned;
 
 /// A duration in whole milliseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TimeSpan {
     millis: u64,
 }
@@ -152,6 +152,12 @@ fn parse_with_units(text: &str, units: &[(&str, u64)], examples: &'static str) -
 }
 
 provision_base::string_schema!(TimeSpan, "A duration with its unit, such as \"90s\".");
+
+impl serde::Serialize for TimeSpan {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
 
 impl<'de> Deserialize<'de> for TimeSpan {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<TimeSpan, D::Error> {

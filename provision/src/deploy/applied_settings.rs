@@ -14,7 +14,6 @@ use crate::cluster_file::settings::{Key, Settings};
 use crate::cluster_file::{ClusterFile, HostEntry};
 use crate::command::{CommandError, shell_command};
 use crate::config::{self, HttpUrl, Spec};
-use crate::deploy::earlier_releases;
 use crate::host::records::state::State;
 use crate::output::StepStatus;
 use crate::paths;
@@ -124,7 +123,8 @@ fn read(remote: &Remote) -> Result<Option<Applied>, CommandError> {
     let stored = StoredSettings::read(remote)?;
     let mut text = stored.applied;
     if text.is_empty() {
-        text = earlier_releases::applied_settings(remote)?;
+        // Up to release 0.2.0, a host has no separate file with the applied settings.
+        text = remote.run(&Script::ReadFile(paths::CONFIG_FILE))?;
     }
     if stored.has_former_defaults {
         text = config::applied_settings(&text);

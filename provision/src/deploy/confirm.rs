@@ -68,7 +68,9 @@ pub(crate) fn show_history(context: &Context<'_>, hosts: &[Host]) -> Result<(), 
         let is_deployed = history
             .last_finished()
             .is_some_and(|last| last.entries.get(PACKAGES) == file.entries.get(PACKAGES));
-        if context.options.needs_local_files() && !is_deployed {
+        // A package of another release is a mistake even if the file has not changed: the hosts were upgraded without it.
+        let is_refused = error.exit() == Exit::RefusedForSafety;
+        if context.options.needs_local_files() && (!is_deployed || is_refused) {
             let hint = |last| {
                 Hint::text(format!(
                     "The file that was deployed {last} names other packages; check that yours is up to date"

@@ -1,6 +1,7 @@
 //! What every command for a whole cluster starts with: its file, its options, and the connections to its hosts.
 
 use std::cell::Cell;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -18,11 +19,9 @@ use crate::config::{TimeSpan, quorum};
 use crate::diagnosis::{Condition, Member, Observation};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepLine, StepStatus};
-use crate::remote::{
-    ControlDir, Format, HeldSession, LONG_LIMIT, Package, Presence, Progress, Remote, Script, Session,
-};
+use crate::remote::{Format, HeldSession, LONG_LIMIT, Package, Presence, Progress, Remote, Script, Session};
+use crate::version;
 
-pub(crate) const STAGING_DIR: &str = "/var/cache/holdfast-deploy";
 pub(crate) const DEFAULT_WAIT: TimeSpan = TimeSpan::from_secs(5 * 60);
 pub(crate) const DEFAULT_TRIAL: TimeSpan = TimeSpan::from_secs(10 * 60);
 /// How long a command without `--wait` waits for a running `deploy`.
@@ -50,7 +49,7 @@ pub(crate) struct Options {
 pub(crate) enum PackageUse {
     /// The hosts keep their version.
     None,
-    /// Only hosts without Holdfast get the package.
+    /// Only the hosts without Holdfast, or with an earlier release, get the package.
     WhereMissing,
     Install,
 }
@@ -131,20 +130,8 @@ impl Options {
 impl<'a> Context<'a> {
     /// Prepares the connections, for a command that handles the failure of each host itself.
     pub(crate) fn new(file: ClusterFile, options: Options, output: &'a Output) -> Result<Context<'a>, CommandError> {
-        let control = ControlDir::create(file.ssh_config.clone()).map_err(|error| {
-            CommandError::of_hosts(Exit::Failed, format!("cannot create a directory in /tmp: {error}"))
-        })?;
-        let session = Arc::new(Session {
-            control,
-            lock_timeout: options.takes_locks.then_some(options.wait.as_duration()),
-            time_limit: options.time_limit,
-            // A run without locks must not touch the files of one that has them.
-            staging_dir: if options.takes_locks {
-                STAGING_DIR.to_owned()
-            } else {
-                format!("{STAGING_DIR}.{}", clock::unix_time().as_nanos())
-            },
-        });
+        let lock_timeout = options.takes_locks.then_some(options.wait.as_duration());
+        let session = Arc::new(Session::new(file.ssh_config.clone(), lock_timeout, options.time_limit)?);
         let remotes = file
             .hosts
             .iter()
@@ -185,9 +172,10 @@ impl<'a> Context<'a> {
         context.log_in(&packages)?;
         context.refuse_same_machine()?;
         // The other run may have installed a package.
-        if context.options.takes_locks && context.lock_run()? {
+        if context.lock_run()? {
             context.on_all("connect", |remote, _| remote.refresh())?;
         }
+        context.require_own_release()?;
         image_defaults::apply(&mut context)?;
         Ok(context)
     }
@@ -197,7 +185,11 @@ impl<'a> Context<'a> {
             progress("logging in");
             let keeps_version = self.options.packages == PackageUse::WhereMissing;
             let mut probe = remote.probe(if keeps_version { &[] } else { packages });
-            if keeps_version && remote.machine().presence == Presence::Bare {
+            let machine = remote.machine();
+            let is_outdated = machine
+                .other_release()
+                .is_some_and(|its| version::is_older(its, version::current()));
+            if keeps_version && (machine.presence == Presence::Bare || is_outdated) {
                 probe = remote.probe(packages);
             }
             Ok((remote.clone(), probe))
@@ -253,6 +245,15 @@ impl<'a> Context<'a> {
         Err(error)
     }
 
+    /// Fails unless each host has this release, or gets it from the run's package.
+    pub(crate) fn require_own_release(&self) -> Result<(), CommandError> {
+        let hosts = CommandError::collect(self.remotes.iter().map(|remote| remote.require_own_release()));
+        hosts.map(drop).map_err(|error| match &self.package_error {
+            Some(package_error) => error.and(package_error.cause()),
+            None => error,
+        })
+    }
+
     fn advice_without(&self, unreachable: &[&str]) -> Vec<Hint> {
         let (file, count) = (self.file_argument(), self.file.hosts.len());
         if count - unreachable.len() < quorum(count) {
@@ -306,7 +307,8 @@ impl<'a> Context<'a> {
         match self.options.packages {
             PackageUse::None => Ok(Vec::new()),
             PackageUse::WhereMissing | PackageUse::Install => {
-                CommandError::collect(self.file.packages.iter().map(|path| Package::read(path)))
+                let read = |path: &PathBuf| Package::read(path).and_then(of_own_release);
+                CommandError::collect(self.file.packages.iter().map(read))
             }
         }
     }
@@ -325,8 +327,11 @@ impl<'a> Context<'a> {
         Ok(())
     }
 
-    /// Returns whether it has waited for another run.
-    fn lock_run(&mut self) -> Result<bool, CommandError> {
+    /// Excludes the other runs, if this one changes hosts. Returns whether it has waited for one.
+    pub(super) fn lock_run(&mut self) -> Result<bool, CommandError> {
+        if !self.options.takes_locks {
+            return Ok(false);
+        }
         Lock::Deploy.assert_declared();
         let has_waited = Cell::new(false);
         let on_wait = |line: &str| {
@@ -439,6 +444,25 @@ impl<'a> Context<'a> {
     pub(crate) fn warn(&self, phase: &str, text: &str) {
         self.output.log(StepStatus::Warning, phase, text, json!({}));
     }
+}
+
+fn of_own_release(package: Package) -> Result<Package, CommandError> {
+    let (own, its) = (version::release(version::current()), version::release(&package.version));
+    if its == own {
+        return Ok(package);
+    }
+
+    let path = package.path.display();
+    let cause = format!("deploy.packages: {path} is of release {its}, but this provision is of release {own}");
+    let go_back = Hint::run(
+        "to go back",
+        shell_command!["provision", "deploy", "FILE", "--downgrade"],
+    );
+    Err(CommandError::of_hosts(Exit::RefusedForSafety, cause)
+        .hint(Hint::text(format!(
+            "name a package of release {own}, or use the provision of release {its}"
+        )))
+        .with_hints(version::is_older(its, own).then_some(go_back)))
 }
 
 /// The member of a host whose state could not be read because of `error`.

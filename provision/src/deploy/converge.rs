@@ -1,10 +1,10 @@
 //! Observes, plans, confirms and executes, until the hosts match the file.
 
 use super::context::Context;
-use super::earlier_releases::{self, Release};
 use super::observe::{Host, RecoveryRecord, enter_round, find_backups, observe};
 use super::plan::applications::{self, AccessPlan, PHASE as CLIENTS};
 use super::plan::{self, Action, CaIdentity, Intent, Plan};
+use super::requests::Change;
 use super::{confirm, execute, monitoring};
 use crate::cluster_file::history::History;
 use crate::command::guard::Consent;
@@ -12,7 +12,6 @@ use crate::command::rerun::same_command;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
-use crate::remote::{RecoveryStep, Request};
 
 pub(crate) const RESTART_CLIENTS: &str = "The cluster continues at a new revision, so restart the clients that watch.";
 
@@ -228,10 +227,8 @@ fn keep_recreated_stores(run: &Run, plan: &Plan<'_>) {
     }
     let bootstraps = plan.steps.iter().filter(|step| step.action == Action::Bootstrap);
     for host in bootstraps.flat_map(|step| &step.hosts) {
-        if Release::of(host).has(RecoveryStep::KeepNewStore) {
-            // After a failure, the diagnosis names the remedy.
-            let _ = host.remote.send(Request::KeepNewStore);
-        }
+        // After a failure, the diagnosis names the remedy.
+        let _ = host.remote.send(&Change::KeepNewStore);
     }
 }
 
@@ -270,7 +267,7 @@ pub(crate) fn finish(context: &Context<'_>, run: &mut Run, hosts: &[Host]) -> Re
     });
     let is_first = run.is_new || awaits_first_deployment(context, hosts);
     // A full store would refuse the test key. The result reports it, with its remedy.
-    let is_full = hosts.iter().any(|host| !host.state.observation().refusals.is_empty());
+    let is_full = hosts.iter().any(|host| !host.state.observation.refusals.is_empty());
     if (context.changes() > 0 || is_first) && !is_full {
         execute::write_and_read_key(context, hosts)?;
     }
@@ -312,5 +309,7 @@ pub(crate) fn finish(context: &Context<'_>, run: &mut Run, hosts: &[Host]) -> Re
 /// Whether the members run, but no deployment has finished, as after an interrupted first run.
 fn awaits_first_deployment(context: &Context<'_>, hosts: &[Host]) -> bool {
     let history = History::newest(hosts.iter().map(|host| &host.history), &context.file);
-    history.last_finished().is_none() && !earlier_releases::has_unrecorded_deployment(hosts)
+
+    // Release 0.1.0 recorded no deployments, so its clusters are recognised by their backups.
+    history.last_finished().is_none() && !hosts.iter().any(Host::has_backups)
 }

@@ -5,31 +5,32 @@
 //! 1. [`observe`] asks each host for its state, and returns one record for each.
 //! 2. [`plan`] derives the steps from these records, without I/O.
 //! 3. [`confirm`] shows the plan, and requires consent for each step that takes something away.
-//! 4. [`execute`] sends the steps to the hosts, as requests to their own `provision` ([`crate::remote`]).
+//! 4. [`execute`] sends the steps to the hosts, as [`requests`] to their own `provision`.
 //!
-//! A host may run another release than this machine. [`earlier_releases`] has what differs then.
+//! That `provision` is always of this release. A host of another one gets the package staged, or the run refuses it.
 
 pub(crate) mod applied_settings;
 pub(crate) mod commands;
 pub(crate) mod confirm;
 pub(crate) mod context;
 pub(crate) mod converge;
-pub(crate) mod earlier_releases;
 pub(crate) mod execute;
+mod going_back;
 mod image_defaults;
 mod kubernetes_size;
 mod monitoring;
 pub(crate) mod observe;
 pub(crate) mod plan;
-pub(crate) mod results;
+pub(crate) mod requests;
+mod results;
 mod secrets;
 pub(crate) mod situation;
 mod starter;
 
 provision_base::command_results! {
-    observe::HostState => ["inspect"],
     results::DeploymentPlan => ["deploy"],
-    results::DeployedCluster => ["deploy", "recover", "recover-quorum"],
+    results::DeployedCluster => ["deploy", "recover"],
+    results::ClusterStatusResult => ["status"],
     results::Teardown => ["teardown"],
     results::StarterFile => ["init-config"],
     results::ClusterBackup => ["backup create"],

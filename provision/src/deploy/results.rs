@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::Value;
 
 use crate::backup::BackupMeta;
 use crate::config::{ClusterId, MemberId};
-use crate::diagnosis::{Finding, Observation};
+use crate::diagnosis::{DiagnosisJson, DiskLoss, Finding};
 use crate::maintenance::commands::update_os::UpdateResult;
 
 /// The result of `--plan`.
@@ -98,8 +98,11 @@ pub(crate) struct HostResult {
     pub(super) result: Value,
 }
 
-/// The part of every result of `provision status` that `--cluster` reads.
-#[derive(Deserialize)]
-pub(super) struct ObservedHost {
-    pub(super) observation: Observation,
+/// With `--cluster`.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ClusterStatusResult {
+    pub(super) hosts: BTreeMap<String, HostResult>,
+    /// What the loss of any one member's data disk would cost now.
+    pub(super) disk_loss: DiskLoss,
+    pub(super) diagnosis: DiagnosisJson,
 }

@@ -9,7 +9,7 @@ use crate::diagnosis::{Deployed, Member, Situation};
 pub(crate) fn of_hosts(context: &Context<'_>, hosts: &[Host]) -> Situation {
     let observed = hosts
         .iter()
-        .map(|host| Member::observed(host.name(), host.state.observation()));
+        .map(|host| Member::observed(host.name(), host.state.observation.clone()));
     let history = History::newest(hosts.iter().map(|host| &host.history), &context.file);
     of_members(
         context,

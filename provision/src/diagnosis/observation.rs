@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use provision_base::image_release::ImageRelease;
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use super::DiskLoss;
 use super::evidence::{DeniedPath, Evidence};
@@ -437,11 +437,6 @@ pub(crate) enum BackupAge {
 }
 
 impl Observation {
-    /// A later release may report a condition that this one lacks. The rest of its report is still useful.
-    pub(crate) fn if_understood<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Observation>, D::Error> {
-        Ok(serde_json::from_value(serde_json::Value::deserialize(deserializer)?).ok())
-    }
-
     /// The report for a place that anybody can read. Neither it nor its findings name a key prefix.
     pub(crate) fn without_prefixes(mut self) -> Observation {
         let mut refusals = Vec::from_iter(&mut self.refusals);

@@ -31,7 +31,7 @@ pub(crate) use files::own_entries::DirContent;
 pub(crate) use files::replace::{Ownership, parent_dir, remove_if_present, replace_file, sync_parent};
 pub(crate) use files::secret::read_secret;
 pub(crate) use files::set_aside::{is_set_aside, set_aside};
-pub(crate) use files::tree::{SavedOwnership, chown_like, chown_tree, copy_tree, exchange, tree_bytes};
+pub(crate) use files::tree::{SavedOwnership, chown_like, chown_tree, exchange, tree_bytes};
 pub(crate) use real::RealHost;
 pub(crate) use server::binaries::{PreviousServer, ServerBinary, remove_binaries_except};
 pub(crate) use server::member_dirs::MemberDirs;

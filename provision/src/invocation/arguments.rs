@@ -32,6 +32,9 @@ pub(crate) struct GlobalArguments {
     /// What the command reads unless `--config` names another file.
     #[arg(skip = ConfigVersion::Edited)]
     pub(crate) config_version: ConfigVersion,
+    /// The configuration that a command with a cluster's file has checked and sent. It replaces all files of the host.
+    #[arg(skip)]
+    pub(crate) sent_config: Option<String>,
 }
 
 impl GlobalArguments {
@@ -63,6 +66,7 @@ impl GlobalArguments {
             root: None,
             tls_dir: None,
             config_version,
+            sent_config: None,
         }
     }
 }
@@ -76,22 +80,6 @@ pub(crate) enum ConfigVersion {
     Applied,
 }
 
-/// Names the configuration that `provision deploy` has staged and checked for this command. Hosts up to release 0.4.0 ignore
-/// a variable, but would refuse a flag. With the path as its value, it does not extend to the host's own configuration.
-pub(crate) const STAGED_VARIABLE: &str = "PROVISION_STAGED_CONFIG";
-
-pub(crate) fn is_staged_by_deploy(config: &str) -> bool {
-    match std::env::var_os(STAGED_VARIABLE) {
-        Some(staged) => staged == config,
-        None => is_staged_by_deploy_up_to_0_4_0(config),
-    }
-}
-
-/// These releases set no variable, so only the path tells.
-fn is_staged_by_deploy_up_to_0_4_0(config: &str) -> bool {
-    config.starts_with(paths::STAGED_CONFIG_PREFIX)
-}
-
 /// Paths that tests replace.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TestPaths {
@@ -101,6 +89,15 @@ pub(crate) struct TestPaths {
     /// The server's binary, which contains the tools
     #[arg(long, value_name = "FILE", default_value = paths::SERVER_BINARY, hide = true)]
     pub(crate) server: PathBuf,
+}
+
+impl Default for TestPaths {
+    fn default() -> TestPaths {
+        TestPaths {
+            state_dir: paths::MAINTENANCE_DIR.into(),
+            server: paths::SERVER_BINARY.into(),
+        }
+    }
 }
 
 impl TestPaths {
@@ -114,7 +111,7 @@ impl TestPaths {
     }
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct ClusterArgument {
     /// Run over ssh on the hosts of this file; see provision deploy
     #[arg(long, value_name = "FILE")]
@@ -128,6 +125,13 @@ pub(crate) struct WithCluster<A: Args> {
     pub(crate) local: A,
     #[command(flatten)]
     pub(crate) hosts: ClusterArgument,
+}
+
+impl<A: Args> WithCluster<A> {
+    pub(crate) fn on_this_host(local: A) -> WithCluster<A> {
+        let hosts = ClusterArgument::default();
+        WithCluster { local, hosts }
+    }
 }
 
 /// A command that was given `--cluster`.

@@ -11,7 +11,7 @@ use crate::desired::{DesiredState, RenderError, render};
 use crate::host::facts::{Facts, recorded_state};
 use crate::host::files::read_only_usr;
 use crate::host::{self, Entry, Host, RealHost};
-use crate::invocation::arguments::{ConfigVersion, GlobalArguments, is_staged_by_deploy};
+use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
 use crate::paths;
 
 /// A configuration and its text.
@@ -27,14 +27,11 @@ pub(crate) struct Configuration {
     /// The settings of all files, as [`paths::APPLIED_CONFIG`] stores them.
     merged: String,
     pub(crate) version: ConfigVersion,
+    /// Whether `provision deploy` has sent it for this command.
+    pub(crate) is_from_deploy: bool,
 }
 
 impl Configuration {
-    /// Whether `provision deploy` has sent it for this command.
-    pub(crate) fn is_from_deploy(&self) -> bool {
-        matches!(&self.source, ConfigSource::File(path) if is_staged_by_deploy(path))
-    }
-
     /// The state that `host` should have. This also updates `spec.start` from the host's recorded membership.
     pub(crate) fn desired(&mut self, host: &RealHost) -> Result<DesiredState, CommandError> {
         let record = recorded_state(host)?.cluster;
@@ -249,6 +246,10 @@ fn edited_configuration(global: &GlobalArguments, when_missing: WhenMissing) -> 
 
 /// The name and the text of the main file.
 fn main_file(global: &GlobalArguments, when_missing: WhenMissing) -> Result<(String, String), CommandError> {
+    if let Some(text) = &global.sent_config {
+        return Ok(("the cluster's file".to_owned(), text.clone()));
+    }
+
     let path = config_path(global);
     let name = path.display().to_string();
     let bytes = match read_limited(&path) {
@@ -308,6 +309,7 @@ pub(crate) fn layered_above(
     }
     Ok(Configuration {
         drop_ins: names.into_iter().map(path).collect(),
+        is_from_deploy: global.sent_config.is_some(),
         ..from_layers(global, &layers, source, text)?
     })
 }
@@ -331,6 +333,7 @@ fn from_layers(
         drop_ins: Vec::new(),
         merged: config::flatten_layers(layers),
         version: ConfigVersion::Edited,
+        is_from_deploy: false,
     })
 }
 
@@ -376,7 +379,7 @@ fn in_target(global: &GlobalArguments, path: &str) -> PathBuf {
 }
 
 pub(crate) fn is_default(global: &GlobalArguments) -> bool {
-    global.config == Path::new(paths::CONFIG_FILE)
+    global.config == Path::new(paths::CONFIG_FILE) && global.sent_config.is_none()
 }
 
 /// A target, the state it should have, and the state it has.

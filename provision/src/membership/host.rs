@@ -51,8 +51,8 @@ pub(crate) struct MembershipArguments {
     /// Skip the backup
     #[arg(long)]
     pub(crate) no_backup: bool,
-    /// Skip the checks of this host, which provision deploy has just run
-    #[arg(long, hide = true)]
+    /// Skip the checks of this host, which the caller has just run.
+    #[arg(skip)]
     pub(crate) checked: bool,
 }
 

@@ -17,7 +17,11 @@ use crate::client::test_server::{path, rendered_env, wait_until_healthy};
 use crate::client::{MemberAddress, MemberClient, MembershipClient};
 use crate::clock;
 use crate::config::{self, HttpUrl, LeafRole, Spec};
-use crate::host::copy_tree;
+
+fn copy_tree(from: &Path, to: &Path) {
+    let copied = std::process::Command::new("cp").arg("-RT").args([from, to]).status();
+    assert!(copied.expect("cp runs").success());
+}
 
 pub(super) struct Node {
     pub(super) name: &'static str,
@@ -213,7 +217,7 @@ fn used_token_and_copied_files_do_not_outlast_new_keys() {
         check_join_fails(&copy, &good, url, "as many hosts");
 
         std::fs::remove_dir_all(copy.dir.path()).expect("removed");
-        copy_tree(n2.dir.path(), copy.dir.path()).expect("copied");
+        copy_tree(n2.dir.path(), copy.dir.path());
         renew_with(&copy, KeyPolicy::Reuse).expect("nothing tells the two apart yet");
         renew_with(&n2, KeyPolicy::Regenerate).expect("new keys");
         let error = renew_with(&copy, KeyPolicy::Reuse).expect_err("retired");
@@ -235,7 +239,7 @@ fn another_host_can_sign_with_copied_ca() {
     // The first host is lost; only a copy of its CA directory is left.
     let ca_dir = |dir: &CertDir| dir.path().join("authority");
     n3.dir.create(false).expect("a directory");
-    copy_tree(&ca_dir(&n1.dir), &ca_dir(&n3.dir)).expect("copied");
+    copy_tree(&ca_dir(&n1.dir), &ca_dir(&n3.dir));
     std::fs::remove_dir_all(n1.dir.path()).expect("removed");
     let now = clock::unix_seconds();
     ensure_ca(&n3.dir, &n3.spec, now).expect("the copied CA");

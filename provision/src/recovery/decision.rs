@@ -7,7 +7,7 @@ use super::fork::Choice;
 use super::request::{Goal, Request};
 use crate::backup::ahead::Ahead;
 use crate::command::guard::{Consent, Loss};
-use crate::command::{CommandError, ErrorKind, Hint, ShellCommand, rerun, shell_command};
+use crate::command::{CommandError, ErrorKind, Hint, rerun, shell_command};
 use crate::config::{ClusterId, StoragePrefix};
 use crate::diagnosis::{Condition, Member, Situation};
 use crate::output::{Output, StepStatus};
@@ -177,17 +177,12 @@ pub(super) fn required_reading(situation: &Situation, goal: Goal) -> Result<Read
 
     if situation.is_outage() {
         Ok(Reading::Everything)
-    } else if goal == Goal::RecoverQuorum {
-        Err(refusal_with_leader(situation.recover()))
+    } else if goal == Goal::ForceNewCluster {
+        let refusal = CommandError::refused("the cluster has a leader, so a majority of its members is running");
+        Err(refusal.hint(Hint::run("to bring a lost member back", situation.recover())))
     } else {
         Ok(Reading::Listings)
     }
-}
-
-/// Why `recover-quorum` does not run.
-pub(super) fn refusal_with_leader(recover: ShellCommand) -> CommandError {
-    CommandError::refused("the cluster has a leader, so a majority of its members is running")
-        .hint(Hint::run("to bring a lost member back", recover))
 }
 
 /// With `must_rebuild`, a new cluster is made even if a quorum could start.

@@ -19,7 +19,6 @@ use crate::output::{Output, StepStatus};
 use crate::recovery::data::space_to_restore;
 
 pub(super) struct Fit {
-    /// Hosts before release 0.5.0 report none.
     size: Option<ByteSize>,
     first: Disk,
     joining: Vec<Disk>,

@@ -435,7 +435,7 @@ impl Choice {
             return Err(CommandError::refused(cause).hint(Hint::text("start those members, and run this again")));
         };
 
-        let must_rebuild = goal == Goal::RecoverQuorum;
+        let must_rebuild = goal == Goal::ForceNewCluster;
         if self.cause == Cause::TwoClusters {
             comparison.wanted = Some(best.source.origin);
             return decide(situation, comparison, must_rebuild).map(Continuation::Members);

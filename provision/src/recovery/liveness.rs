@@ -43,13 +43,13 @@ pub(super) struct ArchiveActivity {
     /// The time up to which it reaches.
     pub(super) end: Option<UnixTime>,
     pub(super) has_grown: bool,
-    /// Why it is unknown whether the archive grows. Releases before 0.6.0 do not report that.
+    /// Why it is unknown whether the archive grows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) error: Option<String>,
 }
 
 /// How the log archive is observed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Watch {
     /// Until its next segment is overdue.
     Wait,

@@ -25,17 +25,11 @@ mod model_tests;
 mod pipeline;
 mod plan;
 mod request;
+pub(crate) mod requests;
 mod results;
 
 provision_base::command_results! {
-    results::RecoveryPlan => ["recover", "recover-quorum", "restore", "deploy"],
-    results::RebuiltMember => ["recover", "recover-quorum", "restore"],
-    results::NoRebuild => ["recover", "recover-quorum", "restore"],
-    results::BestHost => ["recover-quorum"],
-    crate::remote::SurvivorState => ["recover-quorum"],
-    crate::survey::Survey => ["recovery-step"],
-    crate::survey::Source => ["recovery-step"],
-    results::ProbedMembers => ["recovery-step"],
-    liveness::ArchiveActivity => ["recovery-step"],
-    results::NoArchive => ["recovery-step"],
+    results::RecoveryPlan => ["recover", "restore", "deploy"],
+    results::RebuiltMember => ["recover", "restore"],
+    results::NoRebuild => ["recover", "restore"],
 }

@@ -603,7 +603,7 @@ impl World {
             };
             Fork::find(situation, newest, &request).map(|fork| fork.choice(&request, situation, "c"))
         };
-        Plan::new(situation, newest, Goal::Recover).expect("a plan");
+        Plan::new(situation, newest).expect("a plan");
         let Some(undecided) = choose(Vec::new()) else {
             return;
         };
@@ -618,7 +618,7 @@ impl World {
         };
         assert_ne!(former.newest.source.origin.cluster, newer, "seed {seed}");
         former.choice = Some(choice);
-        let mut plan = Plan::new(situation, &former, Goal::Recover).expect("a plan");
+        let mut plan = Plan::new(situation, &former).expect("a plan");
 
         let has_newer =
             |(_, host): &(usize, &Host)| host.intact().is_some_and(|data| prefix(data.cluster).cluster == newer);

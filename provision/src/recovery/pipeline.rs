@@ -9,7 +9,7 @@ use super::liveness::{ArchiveActivity, Contact, Liveness, Watch};
 use super::missing_disks;
 use super::plan::{Plan, Step};
 use super::request::{Goal, Request};
-use super::results::{BestHost, PlanDetails, RecoveryPlan};
+use super::results::{PlanDetails, RecoveryPlan};
 use crate::backup::ahead::Ahead;
 use crate::backup::is_lack_of_space;
 use crate::command::CommandError;
@@ -101,7 +101,7 @@ pub(super) fn run(target: &mut dyn Target, request: &Request, output: &Output) -
     decision.show(output);
 
     // 3. Plan.
-    let mut plan = Plan::new(&situation, &decision, request.goal)?;
+    let mut plan = Plan::new(&situation, &decision)?;
     target.complete_plan(&mut plan, &decision)?;
     refuse_to_discard_for_lack_of_space(&plan.losses, &request)?;
 
@@ -163,23 +163,6 @@ pub(super) fn run(target: &mut dyn Target, request: &Request, output: &Output) -
     Ok(exit)
 }
 
-/// The first two steps alone, for `recover-quorum --look`.
-pub(super) fn look(target: &mut dyn Target, request: &Request, output: &Output) -> Result<Exit, CommandError> {
-    let (situation, reading) = observe(target, request)?;
-    let setup = target.plan_setup(reading)?;
-    if !setup.steps.is_empty() {
-        return end_before_setup(&setup, &situation, request, output);
-    }
-
-    let comparison = target.read(reading)?;
-    let decision = choose(target, &situation, &comparison, request, output)?;
-    decision.show(output);
-    output.result(BestHost {
-        best: decision.newest.host,
-    });
-    Ok(Exit::Done)
-}
-
 fn observe(target: &mut dyn Target, request: &Request) -> Result<(Situation, Reading), CommandError> {
     let mut situation = target.observe()?;
     decision::forget_discarded_hosts(&mut situation, request);
@@ -214,7 +197,7 @@ fn choose_among(
         return Ok(Decision::restore(situation, comparison, stored, request.goal));
     }
 
-    let newest = decision::decide(situation, comparison, request.goal == Goal::RecoverQuorum)?;
+    let newest = decision::decide(situation, comparison, request.goal == Goal::ForceNewCluster)?;
     let Some(fork) = Fork::find(situation, &newest, request) else {
         return Ok(newest);
     };

@@ -42,8 +42,6 @@ pub(super) enum Action {
     SaveMember,
     /// Likewise for stored writes, which the retention would remove.
     SaveAhead(Ahead),
-    /// Copy the data directory, for the result of `recover-quorum`.
-    CopyData,
     /// Make the host the first member of a new cluster.
     Rebuild,
     /// Start the members that keep their data, and let the others join.
@@ -68,7 +66,7 @@ impl Step {
 impl Plan {
     /// # Errors
     /// When this host must join a cluster that it cannot start.
-    pub(super) fn new(situation: &Situation, decision: &Decision, goal: Goal) -> Result<Plan, CommandError> {
+    pub(super) fn new(situation: &Situation, decision: &Decision) -> Result<Plan, CommandError> {
         let observed = |is_wanted: &dyn Fn(&Member) -> bool| -> Vec<String> {
             let members = situation.observed().filter(|(member, _)| is_wanted(member));
             members.map(|(member, _)| member.name.clone()).collect()
@@ -98,13 +96,6 @@ impl Plan {
         }
 
         if is_rebuild {
-            if goal == Goal::RecoverQuorum && situation.file.is_none() {
-                plan.push(
-                    Action::CopyData,
-                    vec![source.host.clone()],
-                    "copy the member's data into the backup directory",
-                );
-            }
             let text = format!(
                 "start a cluster of one from {}, at a higher revision; any old data is kept",
                 source.source.description

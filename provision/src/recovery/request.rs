@@ -19,7 +19,7 @@ pub(super) enum Goal {
     /// One healthy cluster with the newest data, by the least drastic way.
     Recover,
     /// A new cluster with the newest data, even if a quorum could start.
-    RecoverQuorum,
+    ForceNewCluster,
     /// A new cluster with the newest backup and the log archive.
     RestoreLatest,
     /// A new cluster with a time, a backup or a file. An operator who names one means to give up what is newer.

@@ -1,12 +1,11 @@
-//! The results of a restore or a recovery, and of its steps on a host.
+//! The results of a restore or a recovery.
 
 use std::path::PathBuf;
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::host::stored::RestorePreview;
-use super::liveness::Contact;
 use crate::config::{ClusterId, MemberId};
 use crate::diagnosis::DiagnosisJson;
 
@@ -36,13 +35,6 @@ pub(super) enum PlanDetails {
     None {},
 }
 
-/// The result of `recover-quorum --cluster --look`.
-#[derive(Serialize, JsonSchema)]
-pub(super) struct BestHost {
-    /// The host with the newest data.
-    pub(super) best: String,
-}
-
 /// The member's data was replaced.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct RebuiltMember {
@@ -58,7 +50,7 @@ pub(super) struct RebuiltMember {
     pub(super) member: MemberId,
     #[schemars(with = "String")]
     pub(super) cluster: ClusterId,
-    /// A copy of the member's previous data, if one was made.
+    /// Always null.
     pub(super) copy: Option<PathBuf>,
     /// Only from `recover`, unless the server is stopped.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -73,10 +65,3 @@ pub(super) struct NoRebuild {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) diagnosis: Option<DiagnosisJson>,
 }
-
-#[derive(Serialize, Deserialize, JsonSchema)]
-pub(super) struct ProbedMembers(pub(super) Vec<Contact>);
-
-/// No cluster was named, so no archive was watched.
-#[derive(Serialize, JsonSchema)]
-pub(super) struct NoArchive;

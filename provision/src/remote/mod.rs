@@ -1,45 +1,45 @@
-//! The connection to one host of a cluster's file. It sends typed requests, and runs a few scripts.
+//! The transport to the hosts of a cluster's file. A [`Remote`] runs three kinds of work over [`ssh`]:
+//!
+//! - a [`request`] to a `provision` of this release, which is the installed one or that of a staged [`package`];
+//! - a [`script`], which needs no `provision`, and so can probe a host and install the package;
+//! - a [`public`] command, whose output is only shown.
 
-mod outcome;
+mod exchange;
 mod package;
 mod probe;
-mod recovery_step;
-mod request;
+pub(crate) mod public;
+pub(crate) mod request;
 mod script;
 mod ssh;
 
-pub(crate) use outcome::{Outcome, PROTOCOL};
 pub(crate) use package::{Format, Package};
 use probe::Machine;
 pub(crate) use probe::Presence;
-pub(crate) use recovery_step::{RecoveryStep, SurvivorState};
-pub(crate) use request::Request;
 pub(crate) use script::{Readers, Script};
-pub(crate) use ssh::{ControlDir, HeldSession, Input, Reply};
+pub(crate) use ssh::{HeldSession, Input, Reply};
 
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::ssh::{Call, Ssh, SshError};
+use self::ssh::{Call, ControlDir, Ssh, SshError};
 use crate::backup::hash_file;
+use crate::clock;
 use crate::cluster_file::HostEntry;
 use crate::command::{CommandError, Hint, ShellCommand, shell_command};
 use crate::exit_code::Exit;
 use crate::host::records::state::Sha256Hex;
 use crate::host::records::state_file;
-use crate::host::systemd::APPLIED_VARIABLE;
-use crate::invocation::arguments::STAGED_VARIABLE;
-use crate::output::PROGRESS_VARIABLE;
 
 /// The time limit for a script that does little work, or installs the package.
 pub(crate) const SHORT_LIMIT: Duration = Duration::from_secs(20 * 60);
 /// The time limit for a command that has its own timeouts, and may back up or copy a large database.
 pub(crate) const LONG_LIMIT: Duration = Duration::from_secs(6 * 3600);
+pub(crate) const STAGING_DIR: &str = "/var/cache/holdfast-deploy";
 const INSTALLED_PROVISION: &str = "/usr/bin/provision";
 /// Removes a tarball that `deploy` has installed.
 pub(crate) const UNINSTALLER: &str = "/usr/lib/holdfast/uninstall";
@@ -50,13 +50,35 @@ pub(crate) type Progress<'a> = &'a dyn Fn(&str);
 /// What the connections of one run have in common.
 #[derive(Debug)]
 pub(crate) struct Session {
-    pub(crate) control: ControlDir,
+    control: ControlDir,
     /// How long a script waits for those of other runs; `None` if this run only reads, and does not wait.
-    pub(crate) lock_timeout: Option<Duration>,
+    lock_timeout: Option<Duration>,
     /// No script may take longer than this, whatever its own limit.
-    pub(crate) time_limit: Duration,
+    time_limit: Duration,
     /// Packages are unpacked here, so that their `provision` can check a host before anything is installed.
     pub(crate) staging_dir: String,
+}
+
+impl Session {
+    pub(crate) fn new(
+        ssh_config: Option<PathBuf>,
+        lock_timeout: Option<Duration>,
+        time_limit: Duration,
+    ) -> Result<Session, CommandError> {
+        let control = ControlDir::create(ssh_config).map_err(|error| {
+            CommandError::of_hosts(Exit::Failed, format!("cannot create a directory in /tmp: {error}"))
+        })?;
+        Ok(Session {
+            control,
+            lock_timeout,
+            time_limit,
+            // A run without locks must not touch the files of one that has them.
+            staging_dir: match lock_timeout {
+                Some(_) => STAGING_DIR.to_owned(),
+                None => format!("{STAGING_DIR}.{}", clock::unix_time().as_nanos()),
+            },
+        })
+    }
 }
 
 /// A host on which commands run as root.
@@ -67,8 +89,8 @@ pub(crate) struct Remote {
     /// Dropped after `ssh`, whose socket is in its directory.
     session: Arc<Session>,
     machine: Mutex<Machine>,
-    /// The text of the staged configuration.
-    config: Mutex<Option<String>>,
+    /// The `provision.toml` that the run wants the host to have.
+    settings: Mutex<Option<String>>,
 }
 
 impl Remote {
@@ -79,7 +101,7 @@ impl Remote {
             entry,
             session: session.clone(),
             machine: Mutex::default(),
-            config: Mutex::default(),
+            settings: Mutex::default(),
         }
     }
 
@@ -189,7 +211,7 @@ impl Remote {
         format!("{}{path}", root.unwrap_or_default())
     }
 
-    pub(crate) fn program(&self) -> String {
+    fn program(&self) -> String {
         self.packaged(INSTALLED_PROVISION)
     }
 
@@ -225,15 +247,6 @@ impl Remote {
             }
         };
         self.run_with_progress(&script, progress).map(drop)
-    }
-
-    /// Copies a configuration to the host's `/run`, for the requests that use it.
-    pub(crate) fn stage_config(&self, text: &str) -> Result<(), CommandError> {
-        if lock(&self.config).as_deref() != Some(text) {
-            self.write_file(&staged_config_path(text), text, Readers::None)?;
-            *lock(&self.config) = Some(text.to_owned());
-        }
-        Ok(())
     }
 
     pub(crate) fn write_file(&self, path: &str, text: &str, readers: Readers) -> Result<(), CommandError> {
@@ -294,64 +307,17 @@ impl Remote {
         })?;
         match reply.code {
             0 => Ok(reply.stdout),
-            code => Err(self.error(Exit::from_code(code), &outcome::failure_text(&reply))),
+            _ => Err(self.failure_of(&reply)),
         }
     }
 
-    /// Runs the installed `provision` with its usual output. `on_line` gets each line of it as it arrives.
-    pub(crate) fn provision_text(&self, arguments: &[&str], on_line: Progress<'_>) -> Result<Reply, CommandError> {
-        let call = Call::program([INSTALLED_PROVISION]).with_arguments(arguments);
-        self.call(call, LONG_LIMIT, &mut |line, _| on_line(line))
-    }
-
-    pub(crate) fn send(&self, request: Request<'_>) -> Result<Outcome, CommandError> {
-        self.send_with_progress(request, &|_| {})
-    }
-
-    pub(crate) fn send_with_progress(
-        &self,
-        request: Request<'_>,
-        progress: Progress<'_>,
-    ) -> Result<Outcome, CommandError> {
-        let config = lock(&self.config).clone().filter(|_| request.uses_staged_config());
-        let Some(text) = config else {
-            return self.send_with_config(request, None, progress);
-        };
-        let path = staged_config_path(&text);
-        let outcome = self.send_with_config(request, Some(&path), progress)?;
-        if !outcome.may_lack_config() {
-            return Ok(outcome);
-        }
-        // A reboot empties /run.
-        self.write_file(&path, &text, Readers::None)?;
-        self.send_with_config(request, Some(&path), progress)
-    }
-
-    /// `config` is the path of a configuration on the host.
-    pub(crate) fn send_with_config(
-        &self,
-        request: Request<'_>,
-        config: Option<&str>,
-        progress: Progress<'_>,
-    ) -> Result<Outcome, CommandError> {
-        let keeps_settings = self.entry.keeps_settings && request.applies_config();
-        let config = if keeps_settings { None } else { config };
-        let call = Call::program(["env", &format!("{PROGRESS_VARIABLE}=1")])
-            .with_arguments(keeps_settings.then(|| format!("{APPLIED_VARIABLE}=1")))
-            .with_arguments(config.map(|path| format!("{STAGED_VARIABLE}={path}")))
-            .with_arguments([&self.program(), "--json"])
-            .with_arguments(config.map(|path| format!("--config={path}")))
-            .with_arguments(request.arguments())
-            .with_input(request.input());
-        // The error follows the progress, and is reported with the outcome.
-        let mut has_failed = false;
-        let reply = self.call(call, LONG_LIMIT, &mut |line, is_stderr| {
-            has_failed |= is_stderr && line.starts_with("error:");
-            if is_stderr && !has_failed {
-                progress(line);
-            }
-        })?;
-        Ok(Outcome::new(self.name(), &reply))
+    /// The end of a failed command's error output.
+    fn failure_of(&self, reply: &Reply) -> CommandError {
+        const LINES_MAX: usize = 10;
+        let lines: Vec<&str> = reply.stderr.lines().collect();
+        let last = &lines[lines.len().saturating_sub(LINES_MAX)..];
+        let text = format!("a command ended with exit code {}: {}", reply.code, last.join("\n"));
+        self.error(Exit::from_code(reply.code), &text)
     }
 
     fn as_root<'a>(&self, call: Call<'a>) -> Call<'a> {
@@ -377,14 +343,6 @@ impl Remote {
             .run(&self.as_root(call), limit, on_line)
             .map_err(|error| error.reason().clone().context(self.name()).with_progress_note())
     }
-}
-
-fn staged_config_path(text: &str) -> String {
-    format!(
-        "{}{}.toml",
-        crate::paths::STAGED_CONFIG_PREFIX,
-        &Sha256Hex::of(text.as_bytes()).as_str()[..16]
-    )
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -6,6 +6,7 @@ use provision_base::package_manager::PackageManager;
 
 use super::{Format, Package};
 use crate::command::{CommandError, Hint};
+use crate::version;
 
 /// How far the last probe has got.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,6 +29,8 @@ pub(crate) struct Machine {
     /// Identifies the machine until its next boot.
     pub(crate) boot: String,
     pub(super) needs_sudo: bool,
+    /// The version of the installed `provision`, if that runs.
+    version: Option<String>,
     /// The package for this host, if the run has any.
     pub(crate) package: Option<Package>,
     /// Whether the host has other binaries than those of `package`.
@@ -176,6 +179,7 @@ impl Machine {
             presence: if is_bare { Presence::Bare } else { Presence::Usable },
             boot: fact("boot").to_owned(),
             needs_sudo: fact("uid") != "0",
+            version: Some(version::from_output(fact("version")).to_owned()).filter(|version| !version.is_empty()),
             package: package.cloned(),
             needs_install,
             is_package_held: fact("selection") == "hold",
@@ -184,6 +188,12 @@ impl Machine {
             architecture: facts.architecture().to_owned(),
             formats: facts.formats(),
         })
+    }
+
+    /// The release of the installed `provision`, unless it is this one.
+    pub(crate) fn other_release(&self) -> Option<&str> {
+        let release = version::release(self.version.as_deref()?);
+        (release != version::release(version::current())).then_some(release)
     }
 
     /// Whether the host has no Holdfast, and could install such a package.
@@ -243,6 +253,19 @@ mod tests {
         check("apt=yes tarball=installed", &[Deb], "install holdfast_1");
         check("", &[Deb], "add holdfast-VERSION-linux-amd64.tar.gz");
         check("architecture=riscv64", &[Tarball], "its architecture is riscv64");
+    }
+
+    #[test]
+    fn only_the_release_of_the_installed_provision_counts() {
+        let other_release = |version: &str| {
+            let output = format!("uid=0\nsystemd=yes\nprovision=sum\nversion={version}");
+            let machine = Machine::parse(&output, "db", &[]).expect("a usable host");
+            machine.other_release().map(str::to_owned)
+        };
+        let own = version::release(version::current());
+        assert_eq!(other_release(&format!("provision {own}+1.gabc")), None);
+        assert_eq!(other_release("provision 0.5.0+1.gabc").as_deref(), Some("0.5.0"));
+        assert_eq!(other_release("provision 99.0.0").as_deref(), Some("99.0.0"));
     }
 
     #[test]

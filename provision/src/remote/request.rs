@@ -1,202 +1,134 @@
-//! The requests to a host's `provision`, and their command lines.
+//! What the operator's `provision` and that of a host say to each other, through the hidden command `provision request`.
 //!
-//! The host may run an earlier release, so a request adds a newer flag only where it needs one.
+//! Both ends are of the same release. So a request and its response are plain types, which have no version, need no
+//! defaults, and may change in any release. Each feature declares its own with [`requests!`].
 
-use std::fmt;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
-use super::ssh::Input;
-use crate::config::TimeSpan;
+use crate::command::{CommandError, ErrorKind, Hint};
+use crate::exit_code::Exit;
+use crate::invocation::arguments::GlobalArguments;
+use crate::output::{ErrorEvent, Output, StepEvent, StepStatus};
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Request<'a> {
-    Inspect,
-    Plan,
-    Check {
-        settings_only: bool,
-    },
-    Adopt {
-        wait: TimeSpan,
-        pause: Option<TimeSpan>,
-        is_unmanaged: bool,
-        data_dir: Option<&'a str>,
-    },
-    Bootstrap {
-        wait: TimeSpan,
-        is_checked: bool,
-        overwrites: bool,
-    },
-    /// Without `wait`, the host does not take the cluster's lock.
-    Apply {
-        wait: Option<TimeSpan>,
-        overwrites: bool,
-    },
-    Join {
-        is_checked: bool,
-    },
-    /// Replaces the host's own member.
-    Replace {
-        name: &'a str,
-        is_checked: bool,
-    },
-    /// Removes the member of another host, which has lost its data.
-    RemoveLost(&'a str),
-    Remove(&'a str),
-    TryServer {
-        binary: &'a str,
-        wait: TimeSpan,
-        trial: TimeSpan,
-        is_downgrade: bool,
-        is_repeated: bool,
-    },
-    /// Points the unit to the installed binary, without a restart.
-    UseInstalledServer,
-    /// With the wanted clients as JSON.
-    SetClients(&'a str),
-    InitCa,
-    RenewCertificates,
-    ReplaceKeys,
-    StartRotation,
-    AdvanceRotation,
-    /// Backs up the member at this client URL.
-    CreateBackupOf(&'a str),
-    CreateBackup {
-        is_local: bool,
-    },
-    ListLocalBackups,
-    ListBucket,
-    /// Records that the store was created empty on purpose.
-    KeepNewStore,
-    /// The command line of the operator, or of a step of a recovery.
-    Forwarded(&'a [String]),
+pub(crate) trait Request: Declared + Serialize + DeserializeOwned {
+    type Response: Serialize + DeserializeOwned;
+
+    fn settings(&self) -> SettingsUse {
+        SettingsUse::OfFile
+    }
+
+    /// Runs on the host. `output` records its events, and passes its progress on to the operator.
+    fn serve(self, global: &GlobalArguments, output: &Output) -> Result<Self::Response, CommandError>;
 }
 
-impl<'a> Request<'a> {
-    /// Whether the command gets the configuration from the cluster's file, instead of the one that the host has.
-    pub(super) fn uses_staged_config(self) -> bool {
-        !matches!(
-            self,
-            Request::Adopt { .. }
-                | Request::RemoveLost(_)
-                | Request::Remove(_)
-                | Request::TryServer { .. }
-                | Request::UseInstalledServer
-                | Request::RenewCertificates
-                | Request::ReplaceKeys
-                | Request::StartRotation
-                | Request::AdvanceRotation
-                | Request::CreateBackupOf(_)
-                | Request::CreateBackup { .. }
-                | Request::ListBucket
-        )
-    }
+/// Only [`requests!`] implements this trait, so a host has a handler for every request that can be sent.
+pub(crate) trait Declared {
+    const NAME: &'static str;
+}
 
-    /// Whether the command makes its configuration that of the host.
-    pub(super) fn applies_config(self) -> bool {
-        matches!(
-            self,
-            Request::Bootstrap { .. }
-                | Request::Apply { .. }
-                | Request::Join { .. }
-                | Request::Replace { .. }
-                | Request::RemoveLost(_)
-        )
-    }
+/// Declares the requests of a feature, and lists them in `HANDLERS`.
+macro_rules! requests {
+    ($($request:ident),+ $(,)?) => {
+        $(impl $crate::remote::request::Declared for $request {
+            const NAME: &'static str = stringify!($request);
+        })+
 
-    pub(super) fn input(self) -> Input<'a> {
-        match self {
-            Request::SetClients(text) => Input::Text(text),
-            _ => Input::None,
+        pub(crate) const HANDLERS: &[$crate::remote::request::Handler] =
+            &[$($crate::remote::request::Handler::of::<$request>()),+];
+    };
+}
+pub(crate) use requests;
+
+pub(crate) struct Handler {
+    pub(crate) name: &'static str,
+    pub(crate) serve: fn(Value, &GlobalArguments, &Output) -> Result<Value, CommandError>,
+}
+
+impl Handler {
+    pub(crate) const fn of<R: Request>() -> Handler {
+        Handler {
+            name: R::NAME,
+            serve: |request, global, output| {
+                let request = R::deserialize(request).map_err(CommandError::caused_by)?;
+                Ok(json!(request.serve(global, output)?))
+            },
         }
     }
-
-    pub(super) fn arguments(self) -> Vec<String> {
-        let line = match self {
-            Request::Inspect => Line::new("inspect"),
-            Request::Plan => Line::new("plan"),
-            Request::Check { settings_only } => Line::new("check").switch("--settings-only", settings_only),
-            Request::Adopt {
-                wait,
-                pause,
-                is_unmanaged,
-                data_dir,
-            } => Line::new("adopt --yes")
-                .values("--data-dir", data_dir)
-                .values("--wait", [wait])
-                .values("--pause", pause)
-                .switch("--unmanaged", is_unmanaged),
-            Request::Bootstrap {
-                wait,
-                is_checked,
-                overwrites,
-            } => Line::new("bootstrap")
-                .values("--wait", [wait])
-                .switch("--checked", is_checked)
-                .switch("--overwrite-drift", overwrites),
-            Request::Apply { wait, overwrites } => Line::new("apply")
-                .values("--wait", wait)
-                .switch("--now", wait.is_none())
-                .switch("--overwrite-drift", overwrites),
-            Request::Join { is_checked } => Line::new("join").switch("--checked", is_checked),
-            Request::Replace { name, is_checked } => Line::new("replace --yes")
-                .switch("--checked", is_checked)
-                .word("--")
-                .word(name),
-            Request::RemoveLost(name) => Line::new("replace --yes --").word(name),
-            Request::Remove(name) => Line::new("remove --yes --").word(name),
-            Request::TryServer {
-                binary,
-                wait,
-                trial,
-                is_downgrade,
-                is_repeated,
-            } => Line::new("upgrade --rolling")
-                .word(binary)
-                .values("--wait", [wait])
-                .values("--trial", [trial])
-                .switch("--downgrade", is_downgrade)
-                .switch("--again", is_repeated),
-            Request::UseInstalledServer => Line::new("upgrade"),
-            Request::SetClients(_) => Line::new("set-clients"),
-            Request::InitCa => Line::new("pki init"),
-            Request::RenewCertificates => Line::new("pki renew"),
-            Request::ReplaceKeys => Line::new("pki renew --new-keys"),
-            Request::StartRotation => Line::new("pki rotate-ca --start-with-new-keys"),
-            Request::AdvanceRotation => Line::new("pki rotate-ca --wait=0s"),
-            Request::CreateBackupOf(url) => Line::new("backup create").values("--endpoint", [url]),
-            Request::CreateBackup { is_local } => Line::new("backup create").switch("--local", is_local),
-            Request::ListLocalBackups => Line::new("backup list"),
-            Request::ListBucket => Line::new("backup list --remote"),
-            Request::KeepNewStore => Line::new("recovery-step keep-new-store"),
-            Request::Forwarded(arguments) => Line(arguments.to_vec()),
-        };
-        line.0
-    }
 }
 
-impl fmt::Display for Request<'_> {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "provision {}", self.arguments().join(" "))
-    }
+/// The settings that a request needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SettingsUse {
+    /// Those that the run wants the host to have.
+    OfFile,
+    /// Likewise, and they become the host's own. A host that keeps its settings uses the applied ones instead.
+    ToApply,
+    Applied,
+    Edited,
 }
 
-struct Line(Vec<String>);
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Settings {
+    /// The text of a `provision.toml`.
+    Sent(String),
+    Applied,
+    Edited,
+}
 
-impl Line {
-    fn new(words: &'static str) -> Line {
-        Line(words.split(' ').map(str::to_owned).collect())
+/// The standard input of `provision request`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Envelope<R> {
+    /// What the operator has typed, for advice that repeats it with a further flag.
+    pub(crate) command_line: Vec<String>,
+    pub(crate) settings: Settings,
+    pub(crate) request: R,
+}
+
+/// How a request has ended. With a [`Failure`], it is the last line of the output of `provision request`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Outcome<T, E = CommandError> {
+    /// What the host has done, also before a failure.
+    pub(crate) steps: Vec<StepEvent>,
+    pub(crate) result: Result<T, E>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Failure {
+    pub(crate) kind: ErrorKind,
+    pub(crate) cause: String,
+    pub(crate) hints: Vec<Hint>,
+}
+
+/// For a handler that has run a command: fails unless that has ended with success or with `accepted`.
+pub(crate) fn require_exit(exit: Exit, accepted: Exit, output: &Output) -> Result<(), CommandError> {
+    if exit == Exit::Done || exit == accepted {
+        return Ok(());
     }
 
-    fn word(mut self, word: &str) -> Line {
-        self.0.push(word.to_owned());
-        self
+    // Such a command has printed its reason, as an error or as its last step that did not go well.
+    let error = output.recorded::<ErrorEvent>().pop().map(|event| event.error);
+    let is_problem = |step: &StepEvent| !matches!(step.status, StepStatus::Ok | StepStatus::Changed);
+    let step = output.recorded::<StepEvent>().into_iter().rfind(is_problem);
+    let cause = match (exit, error.or(step.map(|step| step.detail))) {
+        (Exit::CheckFailed, _) => "a check failed".to_owned(),
+        (_, Some(cause)) => cause,
+        (_, None) => format!("a command ended with exit code {}", exit.code()),
+    };
+    Err(CommandError::new(ErrorKind::of_exit(exit), cause))
+}
+
+/// The result of a command that has ended with success or with `accepted`.
+pub(crate) fn result_of<T: DeserializeOwned>(exit: Exit, accepted: Exit, output: &Output) -> Result<T, CommandError> {
+    #[derive(Deserialize)]
+    struct LastEvent<T> {
+        result: T,
     }
 
-    fn switch(self, flag: &str, is_on: bool) -> Line {
-        if is_on { self.word(flag) } else { self }
-    }
-
-    fn values(mut self, flag: &str, values: impl IntoIterator<Item = impl fmt::Display>) -> Line {
-        self.0.extend(values.into_iter().map(|value| format!("{flag}={value}")));
-        self
-    }
+    require_exit(exit, accepted, output)?;
+    let last = output.recorded::<LastEvent<T>>().pop();
+    Ok(last
+        .ok_or_else(|| CommandError::failed("a command ended without its result"))?
+        .result)
 }

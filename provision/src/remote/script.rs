@@ -5,7 +5,6 @@ use std::path::Path;
 use super::Format;
 use super::ssh::{Call, Input};
 use crate::backup::first_backup;
-use crate::config::LeafRole;
 use crate::host::records::state::Sha256Hex;
 use crate::paths;
 
@@ -30,7 +29,6 @@ const READ_LAYERS: &str = include_str!("scripts/read-layers.sh");
 const SET_ASIDE: &str = include_str!("scripts/set-aside.sh");
 const UNITS: &str = include_str!("scripts/units.sh");
 const FENCED_MEMBER: &str = include_str!("scripts/fenced-member.sh");
-const ISSUE: &str = include_str!("scripts/issue.sh");
 
 /// The tarball is installed and removed with the maintainer scripts of the Debian package, so that the two cannot diverge.
 pub(super) const POSTINST: &str = include_str!("../../../packaging/debian/postinst");
@@ -109,11 +107,6 @@ pub(crate) enum Script<'a> {
     StopFencedMember,
     /// Runs `holdfast` as a client of the host's member.
     Client(&'a [&'a str]),
-    Issue {
-        program: &'a str,
-        roles: &'a [LeafRole],
-        flags: &'a [&'a str],
-    },
 }
 
 impl<'a> Script<'a> {
@@ -163,10 +156,6 @@ impl<'a> Script<'a> {
             }
             Script::StopFencedMember => Call::script(FENCED_MEMBER, ["stop"]),
             Script::Client(arguments) => Call::program(["holdfast"]).with_arguments(arguments),
-            Script::Issue { program, roles, flags } => {
-                let names: Vec<&str> = roles.iter().map(|role| role.name()).collect();
-                Call::script(ISSUE, [program, &names.join(" ")]).with_arguments(flags)
-            }
         }
     }
 }

@@ -96,7 +96,7 @@ const NEWER_OPTIONS: [&str; 5] = [
 
 /// A private directory for the sockets of shared connections; removed on drop.
 #[derive(Debug)]
-pub(crate) struct ControlDir {
+pub(super) struct ControlDir {
     path: PathBuf,
     /// The file for `ssh -F`.
     config: Option<PathBuf>,

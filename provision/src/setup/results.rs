@@ -15,7 +15,6 @@ pub(crate) struct HostPlan {
     pub(crate) conflicts: usize,
     /// Whether the steps complete an interrupted run.
     pub(crate) resumes: bool,
-    /// Since release 0.5.0.
     pub(crate) effects: PlanEffects,
 }
 

@@ -30,7 +30,7 @@ pub(crate) enum WarningTopic {
 }
 
 impl WarningTopic {
-    /// The phase of the warning's line. `deploy` up to release 0.4.0 selects the lines by these names.
+    /// The phase of the warning's line.
     pub(crate) fn phase(self) -> &'static str {
         match self {
             WarningTopic::Retention => "retention",

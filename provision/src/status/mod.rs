@@ -2,13 +2,12 @@
 
 pub(crate) mod commands;
 pub(crate) mod metrics;
-mod render;
+pub(crate) mod render;
 mod results;
 
 provision_base::command_results! {
     results::StatusResult => ["status"],
     results::StatusWithoutConfiguration => ["status"],
-    results::ClusterStatusResult => ["status"],
     results::MemberCounts => ["members"],
     results::GreetingResult => ["greet"],
     results::SavedReport => ["report"],

@@ -1,13 +1,11 @@
 //! The JSON results of the commands that report on a host.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::config::ClusterId;
-use crate::deploy::results::HostResult;
 use crate::diagnosis::{DiagnosisJson, DiskLoss, Observation};
 
 #[derive(Serialize, JsonSchema)]
@@ -39,15 +37,6 @@ pub(crate) struct StatusWithoutConfiguration {
     pub(super) healthy: bool,
     pub(super) diagnosis: DiagnosisJson,
     pub(super) observation: Observation,
-}
-
-/// With `--cluster`.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct ClusterStatusResult {
-    pub(super) hosts: BTreeMap<String, HostResult>,
-    /// What the loss of any one member's data disk would cost now.
-    pub(super) disk_loss: DiskLoss,
-    pub(super) diagnosis: DiagnosisJson,
 }
 
 #[derive(Serialize, JsonSchema)]

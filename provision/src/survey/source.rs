@@ -15,7 +15,7 @@ use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::{ClusterId, StoragePrefix};
 
 /// What a survey covers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Reading {
     /// Only the member.
     Member,

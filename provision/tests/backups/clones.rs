@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use tempfile::TempDir;
 
 use crate::archive::{Archiver, next_second};
-use crate::disaster::{run, run_restore};
+use crate::disaster::{FORCE, run, run_restore};
 use crate::host::{CommandOutput, Host, KEEP_ONE, wait_for};
 use crate::member::{Member, single_member, start};
 use crate::s3_server::{S3Server, SECRET, credentials};
@@ -149,7 +149,7 @@ fn clone_leaves_the_archive_to_its_original(name: &str) {
 
     // The advice of `status`.
     clone.member.stop(Signal::SIGTERM);
-    run(&clone.host, "recover-quorum", &clone.member.data, &[CONFIRM]).expect(0);
+    run(&clone.host, FORCE, &clone.member.data, &[CONFIRM]).expect(0);
     clone.restart();
     assert!(clone.member.get("key-19").is_some() && clone.member.get("order").is_none());
     let own_store = clone.back_up();

@@ -18,13 +18,14 @@ use crate::member::{Member, call, cluster, follower, single_member, start};
 /// The default cluster token.
 const CLUSTER_TOKEN: &str = "holdfast-cluster";
 const CONFIRM: [&str; 2] = ["--confirm", CLUSTER_TOKEN];
+pub(crate) const FORCE: &str = "recover --force-new-cluster";
 const BUMP: i64 = 1_000_000_000;
 /// lua-cjson rounds revisions from here on.
 const EXACT_LIMIT: i64 = 100_000_000_000_000;
 
 /// Runs `provision COMMAND` for a member that runs without a service.
 pub(crate) fn run(host: &Host, command: &str, data: &Path, arguments: &[&str]) -> CommandOutput {
-    let mut command = host.command(&[command]);
+    let mut command = host.command(&Vec::from_iter(command.split(' ')));
     command.args(host.path_flags()).arg("--data-dir").arg(data);
     run_command(command.arg("--no-service").args(arguments))
 }
@@ -168,7 +169,7 @@ fn revision_of_16_digits_keeps_rising_from_older_data() {
         .expect_text("start a cluster of one from the local backup");
     let outputs = [
         run_restore(&host, &data, &[&low]),
-        run(&host, "recover-quorum", &stale, &[&keep_stale, CONFIRM[0], CONFIRM[1]]),
+        run(&host, FORCE, &stale, &[&keep_stale, CONFIRM[0], CONFIRM[1]]),
     ];
     for output in outputs {
         let revision = output.expect(0).result()["revision"].as_i64();
@@ -290,7 +291,7 @@ fn recover_quorum_is_refused_while_a_leader_exists_and_keeps_a_data_copy() {
     let host = Host::for_member(&members[0], "");
     host.backup("create", &[]).expect(0);
     let data = members[0].data.clone();
-    let refused = run(&host, "recover-quorum", &data, &CONFIRM).expect(8);
+    let refused = run(&host, FORCE, &data, &CONFIRM).expect(8);
     refused.expect_text("has a leader");
 
     // The cluster keeps working while one member is stopped. Only the other members can report that the cluster is
@@ -301,7 +302,7 @@ fn recover_quorum_is_refused_while_a_leader_exists_and_keeps_a_data_copy() {
     let its_data = stopped.kill();
     members[0].leader();
     let before = contents(&its_data);
-    for command in ["recover-quorum", "restore"] {
+    for command in [FORCE, "restore"] {
         let refused = run(&there, command, &its_data, &CONFIRM).expect(8);
         refused.expect_text("running without this host");
         assert_eq!(contents(&its_data), before);
@@ -312,20 +313,21 @@ fn recover_quorum_is_refused_while_a_leader_exists_and_keeps_a_data_copy() {
     wait_for("no leader", || {
         members[0].status().filter(|status| status.leader == 0).map(drop)
     });
-    let inspected = run(&host, "recover-quorum", &data, &["--look"]).expect(0);
-    assert_eq!(inspected.result()["revision"], revision);
+    run(&host, FORCE, &data, &["--plan"])
+        .expect(4)
+        .expect_text(&format!("revision {revision}"));
     // The member is still running. It has no systemd service, so only the operator can stop it.
-    run(&host, "recover-quorum", &data, &CONFIRM).expect(3);
+    run(&host, FORCE, &data, &CONFIRM).expect(3);
     let port = members[0].port();
     members.pop().expect("a member").kill();
     let before = contents(&data);
-    run(&host, "recover-quorum", &data, &["--plan"]).expect(4);
-    run(&host, "recover-quorum", &data, &[]).expect(3);
+    run(&host, FORCE, &data, &["--plan"]).expect(4);
+    run(&host, FORCE, &data, &[]).expect(3);
     assert_eq!(contents(&data), before);
 
-    let recovered = run(&host, "recover-quorum", &data, &CONFIRM).expect(0);
-    let copy = recovered.result()["copy"].as_str().expect("a path");
-    check(Path::new(copy));
+    let recovered = run(&host, FORCE, &data, &CONFIRM).expect(0);
+    let kept = recovered.result()["kept"][0].as_str().expect("a path");
+    assert!(Path::new(kept).join("snap/db").exists(), "{kept}");
     let alone = start(&data, "n1", port, &[]);
     assert_eq!(alone.leader(), alone.id());
     assert!(alone.revision() >= revision + BUMP && alone.is_compacted_at(revision));
@@ -341,7 +343,7 @@ fn quorum_is_recovered_on_a_stopped_single_member() {
     let (_dir, mut member) = single_member(3, 10);
     let (host, revision) = (Host::for_member(&member, ""), member.revision());
     member.stop(nix::sys::signal::Signal::SIGTERM);
-    let recovered = run(&host, "recover-quorum", &member.data, &CONFIRM).expect(0);
+    let recovered = run(&host, FORCE, &member.data, &CONFIRM).expect(0);
     recovered.expect_text(&format!("3 keys of revision {revision},"));
 }
 

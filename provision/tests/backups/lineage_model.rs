@@ -19,7 +19,7 @@ use holdfast_tests::tools::EtcdVersion;
 use nix::sys::signal::Signal;
 
 use crate::archive::next_second;
-use crate::disaster::{run, run_restore};
+use crate::disaster::{FORCE, run, run_restore};
 use crate::host::{CommandOutput, Host, run_command, wait_for};
 use crate::member::{Member, cluster_of, start};
 use crate::recovery_model::number_from;
@@ -118,7 +118,7 @@ impl World {
             assert_eq!(chosen.expect(4).result()["revision"], self.revision, "{source}");
         }
         if let Some((second, id, revision)) = &self.promised {
-            let restored = plan(&[&format!("--at=@{second}"), "--cluster", id]).expect(4);
+            let restored = plan(&[&format!("--at=@{second}"), "--from-cluster", id]).expect(4);
             assert_eq!(restored.result()["revision"], *revision);
         }
     }
@@ -134,7 +134,7 @@ impl World {
     fn restore_on_new_host(&mut self) {
         self.member.stop(Signal::SIGKILL);
         let (host, data, port) = new_host(&production(&self.bucket));
-        let cluster = format!("--cluster={}", self.incarnation);
+        let cluster = format!("--from-cluster={}", self.incarnation);
         let mut arguments = vec!["--at=latest"];
         arguments.extend(self.is_ambiguous.then_some(&*cluster));
         run_restore(&host, &data, &arguments).expect(0);
@@ -165,9 +165,11 @@ impl World {
         self.check();
 
         stale.stop(Signal::SIGKILL);
-        let recover = |arguments: &[&str]| run(&self.host, "recover-quorum", &self.member.data, arguments).expect(0);
-        assert_eq!(recover(&["--look"]).result()["revision"], self.revision);
-        recover(&["--confirm=holdfast-cluster"]);
+        let recover = |flag| run(&self.host, FORCE, &self.member.data, &[flag]);
+        recover("--plan")
+            .expect(4)
+            .expect_text(&format!("revision {}", self.revision));
+        recover("--confirm=holdfast-cluster").expect(0);
         self.member.restart();
         self.check_restored_member();
     }
@@ -180,7 +182,7 @@ impl World {
                     &host,
                     "restore",
                     &data,
-                    &["--cluster", &self.incarnation, "--confirm=staging"],
+                    &["--from-cluster", &self.incarnation, "--confirm=staging"],
                 )
                 .expect(0);
                 let clone = start(&data, "n1", port, &[]);
@@ -203,7 +205,7 @@ impl World {
                     .expect(8)
                     .expect_text(&self.incarnation);
                 self.check();
-                run_restore(&self.host, &data, &["--cluster", &self.incarnation]).expect(0);
+                run_restore(&self.host, &data, &["--from-cluster", &self.incarnation]).expect(0);
                 self.member.restart();
                 self.check_restored_member();
                 self.write_and_back_up();

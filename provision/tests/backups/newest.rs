@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use nix::sys::signal::Signal;
 
 use crate::archive::next_second;
-use crate::disaster::{run, run_restore};
+use crate::disaster::{FORCE, run, run_restore};
 use crate::host::{CommandOutput, Host, flip_bit, wait_for};
 use crate::member::{Member, cluster, single_member, start};
 
@@ -336,11 +336,11 @@ fn member_that_lacks_the_space_to_be_read_is_not_offered_for_discarding() {
     let sparse = std::fs::File::create(data.join("member/sparse")).expect("created");
     sparse.set_len(8 << 40).expect("extended");
     for flag in ["--plan", CONFIRM] {
-        let refused = run(&host, "recover-quorum", data, &[flag]).expect(8);
+        let refused = run(&host, FORCE, data, &[flag]).expect(8);
         refused.expect_text(&format!("in {}: about", host.backups().display()));
         assert!(!refused.text().contains("discard"), "{refused:#?}");
     }
-    run(&host, "recover-quorum", data, &["--plan", "--allow=discard:n1"]).expect(4);
+    run(&host, FORCE, data, &["--plan", "--allow=discard:n1"]).expect(4);
 }
 
 #[test]

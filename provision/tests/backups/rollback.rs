@@ -6,7 +6,7 @@ use std::process::Command;
 use nix::sys::signal::Signal;
 
 use crate::archive::next_second;
-use crate::disaster::{run, run_restore};
+use crate::disaster::{FORCE, run, run_restore};
 use crate::host::{CommandOutput, Host, KEEP_ONE};
 use crate::member::tool;
 use crate::member::{Member, cluster, single_member};
@@ -175,9 +175,7 @@ fn next_backup_finds_and_keeps_a_backup_that_the_cluster_has_passed() {
 
     // A rebuild would end the finding too.
     member.stop(Signal::SIGTERM);
-    run(&host, "recover-quorum", &member.data, &[CONFIRM])
-        .expect(8)
-        .expect_text(&name);
+    run(&host, FORCE, &member.data, &[CONFIRM]).expect(8).expect_text(&name);
     member.restart();
     member.wait_until_ready();
 

@@ -88,7 +88,7 @@ no_old_credential_survives_the_remedy_for_a_leak() {
     wait_for /web/a operator cat /root/seen
 
     # As after a run that was interrupted at its start.
-    expect 0 "" db-1 provision pki rotate-ca --start-with-new-keys
+    expect_response '"Ok"' db-1 Change '"StartRotation"' '"Applied"'
     operate 0 "is unfinished" "provision deploy cluster.toml"
     operate 7 "Paused" "provision pki rotate-ca --cluster cluster.toml"
     with_files /srv/web 0 OK "holdfast put /web/old-files 1"

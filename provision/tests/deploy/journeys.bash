@@ -72,11 +72,11 @@ journey_recovers_cluster() {
     record 0 "provision deploy cluster.toml --restore saved.db --confirm prod-1"
     expect 0 kept db-3 holdfast get precious
 
-    operate 8 "has a leader" "provision recover-quorum --cluster cluster.toml --confirm prod-1"
+    operate 8 "has a leader" "provision recover --force-new-cluster --cluster cluster.toml --confirm prod-1"
     expect 0 "" db-3 systemctl stop holdfast
     wait_for OK db-2 holdfast put precious newest
     discard db-1
-    record 7 "provision recover-quorum --cluster cluster.toml --confirm prod-1"
+    record 7 "provision recover --force-new-cluster --cluster cluster.toml --confirm prod-1"
     expect 0 newest db-3 holdfast get precious
     reinstall db-1
     record 0 "provision deploy cluster.toml"

@@ -49,7 +49,7 @@ open_cluster_of_the_previous_release_serves_a_writer() {
     has_plain_peer_port db-2 || fail "the peer port does not respond"
 
     switch_operator_to "$WORK"/current/*.deb
-    edit "s/^packages = .*/packages = [\"$(basename "$WORK"/current/*.deb)\"]/"
+    name_package "$WORK"/current/*.deb
     point_writer_at "export ETCDCTL_ENDPOINTS=$PLAIN_ENDPOINTS"
     : >"$HOME_DIR/acknowledged"
     start_writer_with /srv/writer /web/load/

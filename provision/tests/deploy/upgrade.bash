@@ -41,18 +41,63 @@ bucket_shows() {
     grep -aqF "$1" "$WORK/bucket"
 }
 
-previous_release_is_upgraded_under_load() {
-    local version
+# name_package FILE
+name_package() {
+    edit "s/^packages = .*/packages = [\"${1##*/}\"]/"
+}
+
+# What a refused command must leave alone on all hosts.
+settings_and_servers() {
+    local node
+    for node in "${NODES[@]}"; do
+        on "$node" find /etc/holdfast /etc/systemd/system /usr/bin /var/lib/provision -maxdepth 1 -type f -not -name clock.json \
+            -printf '%p %T@\n' | sort
+        on "$node" systemctl show --property=MainPID,UnitFileState holdfast
+    done
+}
+
+# expect_changes_are_refused CODE WORDS [COMMAND...]: also tries the commands that every release has.
+expect_changes_are_refused() {
+    local before command
+    before=$(settings_and_servers)
+    for command in "deploy cluster.toml" "deploy cluster.toml --restore latest --confirm $CLUSTER_NAME" \
+        "recover --cluster cluster.toml --confirm $CLUSTER_NAME" "teardown cluster.toml --confirm $CLUSTER_NAME" \
+        "pki rotate-ca --cluster cluster.toml" "pki issue --cluster cluster.toml --out new --role client" \
+        "update-os --cluster cluster.toml" "${@:3}"; do
+        operate "$1" "$2" "provision $command"
+    done
+    [ "$before" = "$(settings_and_servers)" ] || fail "a refused command changed a host"
+}
+
+previous_release_serves_a_writer() {
     PREVIOUS_PACKAGE=$(previous_package)
     mkdir "$WORK/current"
     mv "$HOME_DIR"/holdfast_*.deb "$WORK/current"
-    version=$(dpkg-deb --field "$WORK"/current/*.deb Version)
     switch_operator_to "$PREVIOUS_PACKAGE"
     deploy_with_bucket credential:s3
     expect_version "$(dpkg-deb --field "$PREVIOUS_PACKAGE" Version)"
+}
 
+# The operator's machine is often upgraded before the hosts.
+hosts_of_the_previous_release_are_shown_but_not_changed() {
+    local release
+    release=$(dpkg-deb --field "$PREVIOUS_PACKAGE" Version | cut -d + -f 1)
+    dpkg-deb --extract "$WORK"/current/*.deb "$WORK/operator"
+    operate 0 "=== db-3, as its release $release reports it" "provision status --cluster cluster.toml"
+    said "holdfast-backup.timer: active"
+    operate 0 '"db-3":{"exit":0,"result":{' "provision status --cluster cluster.toml --json"
+    operate 0 "3 of 3 voting members are healthy" "provision members --cluster cluster.toml"
+    operate 0 "1 backup in" "provision backup list --cluster cluster.toml"
+
+    expect_changes_are_refused 8 "its provision is of release $release" \
+        {restart,defrag,"pki renew --all","check --fix","backup create"}" --cluster cluster.toml"
+}
+
+previous_release_is_upgraded_under_load() {
+    local version
+    version=$(dpkg-deb --field "$WORK"/current/*.deb Version)
     switch_operator_to "$WORK"/current/*.deb
-    edit "s/^packages = .*/packages = [\"$(basename "$WORK"/current/*.deb)\"]/"
+    name_package "$WORK"/current/*.deb
     operate 8 "tls.require_users = false" "provision deploy cluster.toml"
     said "[[clients]]"
     edit 's/^\[tls\]/&\nrequire_users = true/'
@@ -64,42 +109,23 @@ previous_release_is_upgraded_under_load() {
     operate 0 '"changed":0' "provision deploy cluster.toml --json"
 }
 
-# expect_plans_are_understood QUOTA PACKAGE: the operator's provision learns from the hosts what a change does, and makes
-# one. PACKAGE is the older one of the operator's and the hosts'.
-expect_plans_are_understood() {
-    edit "s/^name = \"db-2\"/&\nresources.nofile = 70000/"
-    operate 4 "restart the member" "provision deploy cluster.toml --plan"
-    edit '/^resources.nofile = /d'
-
-    on db-3 sh -c 'echo "# mine" >>/etc/holdfast/cluster.env'
-    operate 8 "db-3: /etc/holdfast/cluster.env was edited by hand" "provision deploy cluster.toml"
-    on db-3 sed -i '/^# mine$/d' /etc/holdfast/cluster.env
-
-    on db-1 systemctl disable --quiet --now holdfast-defrag.timer
-    edit "s/^\(# \)\?quota = .*/quota = \"$1\"/"
-    operate 0 "apply the configuration" "provision deploy cluster.toml"
-    # Earlier releases report neither reloads nor disabled units.
-    if dpkg --compare-versions "$(dpkg-deb --field "$2" Version)" ge 0.3.0; then
-        said "apply the configuration, reload the member"
-        said "holdfast-defrag.timer was disabled with systemctl"
-    fi
-    expect 0 "\"dbSizeQuota\":$(numfmt --from=iec-i "${1%B}")" db-2 holdfast status -w json
-    on db-1 systemctl enable --quiet --now holdfast-defrag.timer
-}
-
-# A colleague or a CI job may still have the previous release.
-previous_provision_changes_upgraded_hosts() {
-    # That release does not know the key, which has done its work.
+# A colleague or a CI job may still have the previous release, with either package.
+previous_provision_does_not_change_upgraded_hosts() {
+    local before
+    cp "$HOME_DIR/cluster.toml" "$WORK/cluster.toml"
     edit '/^require_users = /d'
-    operate 0 "is healthy" "provision deploy cluster.toml --allow undo:2"
     dpkg-deb --extract "$PREVIOUS_PACKAGE" "$WORK/operator"
-    expect_plans_are_understood 1536MiB "$PREVIOUS_PACKAGE"
-    dpkg-deb --extract "$WORK"/current/*.deb "$WORK/operator"
-    expect_plans_are_understood 1280MiB "$WORK"/current/*.deb
-}
+    expect_changes_are_refused 3 "its provision is of another version"
+    operate 0 "3 of 3 members serving" "provision status --cluster cluster.toml"
 
-hosts_of_the_previous_release_are_changed() {
-    expect_plans_are_understood 1GiB "$PREVIOUS_PACKAGE"
+    before=$(settings_and_servers)
+    cp "$PREVIOUS_PACKAGE" "$HOME_DIR/previous.deb"
+    name_package previous.deb
+    operate 8 " --downgrade" "provision deploy cluster.toml"
+    [ "$before" = "$(settings_and_servers)" ] || fail "a refused deployment changed a host"
+
+    cp "$WORK/cluster.toml" "$HOME_DIR/cluster.toml"
+    dpkg-deb --extract "$WORK"/current/*.deb "$WORK/operator"
 }
 
 encryption_applies_after_the_upgrade() {
@@ -124,27 +150,31 @@ upgraded_member_does_not_start_without_data() {
 }
 
 # The hosts have a key in their settings that the previous release does not know.
-previous_release_needs_downgrade_flag() {
-    if ! grep -q '^require_users' "$HOME_DIR/cluster.toml"; then
-        edit 's/^\[tls\]/&\nrequire_users = false/'
-        operate 0 "is healthy" "provision deploy cluster.toml"
-    fi
+advice_takes_the_cluster_back() {
+    local steps
     cp "$PREVIOUS_PACKAGE" "$HOME_DIR/previous.deb"
-    edit 's/^packages = .*/packages = ["previous.deb"]/'
+    name_package previous.deb
     operate 8 " --downgrade" "provision deploy cluster.toml"
-    operate 0 "is healthy" "provision deploy cluster.toml --downgrade"
+    operate 4 "db-3: remove tls.require_users" "provision deploy cluster.toml --downgrade --plan"
+    operate 7 "remove tls.require_users from cluster.toml" "provision deploy cluster.toml --downgrade"
+    steps=$(sed -n 's/^hint: \(unpack the package\|then run\): //p' <<<"$OUTPUT")
+
+    edit '/^require_users = /d'
+    operate 0 "is healthy" "set -e; $steps"
     expect_version "$(dpkg-deb --field "$PREVIOUS_PACKAGE" Version)"
     wait_for_writes
 }
 
-# The operator's machine is often upgraded before the hosts.
-hosts_of_the_previous_release_are_recovered() {
+recovery_upgrades_hosts_of_the_previous_release() {
     verify_writes
-    wait_for "3 of 3 members serving" operator provision status --cluster /root/cluster.toml
     discard db-3
     wait_for OK db-1 holdfast put precious kept
     expect 0 kept db-1 holdfast get precious
     reinstall db-2 db-3
-    follow_status "the quorum is lost"
+    operate 8 "db-1: its provision is of release" "provision recover --cluster cluster.toml --confirm $CLUSTER_NAME"
+
+    name_package "$WORK"/current/*.deb
+    operate 0 "db-1: install version" "provision recover --cluster cluster.toml --confirm $CLUSTER_NAME"
     expect 0 kept db-3 holdfast get precious
+    expect_version "$(dpkg-deb --field "$WORK"/current/*.deb Version)"
 }

@@ -43,8 +43,8 @@ boot_dependencies_are_planned() {
     expect 4 "Requires=attach-a.service attach-c.service; Wants=attach-b.service" -- provision adopt --plan
     expect 4 "ExecStartPre=/bin/mkdir -p /run/store; TasksMax=999" -- provision adopt --plan
     # The plan of `deploy` has these notes.
-    expect 0 "Requires=attach-a.service" -- provision inspect --json
-    expect 0 "TasksMax=999" -- provision inspect --json
+    expect_response "Requires=attach-a.service" -- Inspect null
+    expect_response "TasksMax=999" -- Inspect null
 }
 
 member_gets_its_volume_at_a_boot() {

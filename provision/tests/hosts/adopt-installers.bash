@@ -68,12 +68,12 @@ other_etcds_are_left_alone() {
     expect 4 'name = "n3"' -- provision adopt --plan --data-dir /srv/n3
     expect 3 "no etcd runs on /srv/none" -- provision adopt --plan --data-dir /srv/none
     # `deploy` for a member with other ports and data.
-    put_file /tmp/wanted.toml 'listen.client = ["http://127.0.0.1:25379"]' 'listen.peer = ["http://127.0.0.1:25380"]'
-    expect 0 '"etcd_config":null' -- provision inspect --json --config /tmp/wanted.toml
-    expect 0 '"etcd_data_dir":"/srv/dcs/data"' -- provision inspect --json
+    expect_response '"etcd_config":null' -- Inspect null \
+        '{"Sent": "listen.client = [\"https://127.0.0.1:25379\"]\nlisten.peer = [\"https://127.0.0.1:25380\"]"}'
+    expect_response '"etcd_data_dir":"/srv/dcs/data"' -- Inspect null
 
     expect 0 "left alone: /srv/n3" -- provision adopt --yes --overwrite-drift
-    expect 0 '"etcd_config":null' -- provision inspect --json
+    expect_response '"etcd_config":null' -- Inspect null
     expect 8 "cannot have a second one" -- provision adopt --yes
     expect 0 "Nothing changed" -- provision adopt --data-dir /srv/dcs/data
     inside systemctl stop holdfast

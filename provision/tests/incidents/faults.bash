@@ -426,9 +426,9 @@ clone_becomes_a_store_of_its_own() {
     local output
     wait_for 'is a clone of' "$1" provision status
     output=$(on "$1" provision status 2>&1) || true
-    matches "$output" 'systemctl stop holdfast.*provision recover-quorum' || fail "the clone has other advice: $output"
+    matches "$output" 'systemctl stop holdfast.*provision recover --force-new-cluster' || fail "the clone has other advice: $output"
     on "$1" systemctl stop holdfast
-    COMMAND_SECONDS=$ADVICE_SECONDS expect 0 "" "$1" provision recover-quorum --confirm "$CLUSTER_NAME"
+    COMMAND_SECONDS=$ADVICE_SECONDS expect 0 "" "$1" provision recover --force-new-cluster --confirm "$CLUSTER_NAME"
     expect 0 /test/0 "$1" holdfast get /test/0
     wait_for 'any second from' "$1" provision status
 }

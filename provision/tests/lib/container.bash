@@ -483,6 +483,12 @@ expect() {
     ok "$node: $* ended with $code${words:+ and said '$words'}"
 }
 
+# expect_response WORDS NODE NAME REQUEST [SETTINGS]: sends a request as a command with a cluster's file would. The last two are JSON.
+expect_response() {
+    local envelope="{\"command_line\":[\"provision\"],\"request\":$4,\"settings\":${5:-\"Edited\"}}"
+    expect 0 "$1" "$2" sh -c 'printf %s "$1" | provision request "$(provision --version | sed "s/.* //; s/+.*//")" "$0"' "$3" "$envelope"
+}
+
 # expect_refusal_without_data NODE: nothing creates a store on a host that has lost its own, and each refusal
 # names the way back.
 expect_refusal_without_data() {

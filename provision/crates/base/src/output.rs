@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use clap::error::ErrorKind as Usage;
 use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -21,9 +22,6 @@ use crate::schema::CommandResult;
 
 /// The version of the JSON output format. It is increased when a key changes its meaning.
 const JSON_VERSION: u32 = 1;
-
-/// If this variable is set, progress is printed to stderr even with `--json`. `provision deploy` relays it.
-pub const PROGRESS_VARIABLE: &str = "PROVISION_PROGRESS";
 
 /// The columns that a step's text has on a terminal of 80 columns.
 pub const BRIEF_DETAIL_WIDTH: usize = 58;
@@ -94,11 +92,9 @@ pub struct StepEvent<F = ()> {
 /// The JSON event of a failure.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ErrorEvent {
-    /// The cause with its hints, because scripts and releases before 0.3.0 read only this key.
+    /// The cause with its hints, for scripts that read only this key.
     pub error: String,
-    /// Absent before 0.3.0, like the hints.
-    pub cause: Option<String>,
-    #[serde(default)]
+    pub cause: String,
     pub hints: Vec<Hint>,
     /// Only the error that ends a command has one.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -120,6 +116,8 @@ pub struct Output {
     has_pending_steps: Arc<AtomicBool>,
     /// In brief output: the lines of the warnings, which are printed last so that they stay on the screen.
     deferred_warnings: Option<Arc<Mutex<Vec<String>>>>,
+    /// The events, if they are recorded instead of printed.
+    recorded: Option<Arc<Mutex<Vec<Value>>>>,
 }
 
 impl Output {
@@ -146,7 +144,25 @@ impl Output {
             write_error: Arc::default(),
             has_pending_steps: Arc::default(),
             deferred_warnings: None,
+            recorded: None,
         }
+    }
+
+    /// For work that the `provision` of another machine has requested: records the JSON events, and prints only progress.
+    pub fn recording() -> Output {
+        Output {
+            recorded: Some(Arc::default()),
+            ..Output::from_process(true)
+        }
+    }
+
+    /// The recorded events that are a `T`.
+    pub fn recorded<T: DeserializeOwned>(&self) -> Vec<T> {
+        let Some(events) = &self.recorded else {
+            return Vec::new();
+        };
+        let events = events.lock().unwrap_or_else(PoisonError::into_inner);
+        events.iter().filter_map(|event| T::deserialize(event).ok()).collect()
     }
 
     /// For the work of a command whose result is a file on stdout: all text goes to stderr. JSON events stay on stdout.
@@ -291,7 +307,9 @@ impl Output {
 
     /// Prints an event with `--json`; otherwise nothing.
     pub fn event(&self, mut event: Value) {
-        if self.json {
+        if let Some(events) = &self.recorded {
+            events.lock().unwrap_or_else(PoisonError::into_inner).push(event);
+        } else if self.json {
             event["v"] = json!(JSON_VERSION);
             self.stdout(&event.to_string());
         }
@@ -302,9 +320,9 @@ impl Output {
         self.event(json!({ "result": result }));
     }
 
-    /// Reports progress on stderr. Prints nothing with `--json`, unless [`PROGRESS_VARIABLE`] is set.
+    /// Reports progress on stderr. Prints nothing with `--json`.
     pub fn progress(&self, text: &str) {
-        if !self.json || std::env::var_os(PROGRESS_VARIABLE).is_some() {
+        if !self.json || self.recorded.is_some() {
             let prefix = if self.stderr_is_journal && !self.json {
                 "<6>"
             } else {
@@ -375,7 +393,7 @@ impl Output {
 
         self.event(json!(ErrorEvent {
             error: whole,
-            cause: Some(text.to_owned()),
+            cause: text.to_owned(),
             hints: hints.to_vec(),
             kind: kind.map(str::to_owned)
         }));

@@ -8,8 +8,6 @@ pub const CONFIG_LAYERS: &str = "/etc/holdfast/provision.d";
 pub const APPLIED_CONFIG: &str = "/etc/holdfast/applied.toml";
 /// Has the files of each application of a single host.
 pub const CLIENTS_DIR: &str = "/etc/holdfast/clients";
-/// Where `provision deploy` puts the configuration that a host is to get. Hosts up to release 0.4.0 recognise it by this path.
-pub const STAGED_CONFIG_PREFIX: &str = "/run/provision/deploy-";
 /// Where cloud-init puts the configuration of a single host.
 pub const USER_DATA_LAYER: &str = "/etc/holdfast/provision.d/50-user-data.toml";
 /// The settings of an image, and the defaults that fit its machine; [`CONFIG_FILE`] overrides them.

@@ -33,7 +33,7 @@ use crate::invocation::prepare::{Configuration, WhenMissing, configuration};
 use crate::output::{Output, StepStatus};
 use crate::{paths, pki};
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct CreateArguments {
     #[command(flatten)]
     backup_dir: BackupDirArguments,
@@ -55,6 +55,16 @@ pub(crate) struct CreateArguments {
     check_only: bool,
     #[command(flatten)]
     test_paths: TestPaths,
+}
+
+impl CreateArguments {
+    pub(crate) fn new(endpoint: Option<HttpUrl>, local: bool) -> CreateArguments {
+        CreateArguments {
+            endpoint,
+            local,
+            ..CreateArguments::default()
+        }
+    }
 }
 
 /// A new, verified backup.
@@ -166,16 +176,11 @@ fn save_locally(
         std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
     }
     let arguments = CreateArguments {
-        backup_dir: BackupDirArguments { dir: None },
-        endpoint: None,
-        local: true,
-        cluster: None,
-        out: None,
-        check_only: false,
         test_paths: TestPaths {
-            state_dir: paths::MAINTENANCE_DIR.into(),
             server: server.to_owned(),
+            ..TestPaths::default()
         },
+        ..CreateArguments::new(None, true)
     };
     let _lock = wait_for_maintenance_lock(&arguments.test_paths.state_dir, lock_wait, output)?;
     let path = save(configuration, &arguments, endpoint, occasion, output)?.path;

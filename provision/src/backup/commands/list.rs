@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use provision_base::text::pluralize;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::json;
 
 use crate::backup::catalog::{Incarnation, Lineage};
@@ -47,13 +47,13 @@ impl ListArguments {
 }
 
 /// One backup. These lines come before the result, the oldest first.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct BackupLine<B> {
     pub(crate) backup: B,
 }
 
 /// The summary of the listed backups, and the times that can be restored.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct BackupList {
     /// The number of backups, including those that are not verified.
     pub(crate) count: usize,
@@ -73,7 +73,7 @@ pub(crate) struct BackupList {
 }
 
 /// A time span of which the log archive can restore every second.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, JsonSchema)]
 struct RestorableSpan {
     cluster: StoragePrefix,
     /// RFC 3339, UTC.
@@ -99,10 +99,7 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
             output.event(json!(BackupLine { backup }));
             let rest = format!("cluster {} {}", backup.directory, backup.name);
             row(&backup.time, backup.size, rest, fault_of(backup));
-            if backup.is_complete
-                && let Some(why) = &backup.unreadable
-            {
-                let text = format!("{} cannot be read: {why}", backup.name);
+            if let Some(text) = backup.read_error() {
                 output.log(StepStatus::Warning, "backup", &text, json!({}));
                 unreadable.push(text);
             }

@@ -40,7 +40,7 @@ pub(crate) struct UndoArguments {
     #[arg(long, value_name = "N")]
     plan_revision: Option<u64>,
     /// Take the keys from this cluster's archive, as `provision backup list --remote` names it
-    #[arg(long = "from-cluster", alias = "cluster", value_name = "ID")]
+    #[arg(long = "from-cluster", value_name = "ID")]
     cluster: Option<StoragePrefix>,
     /// Make the changes without asking
     #[arg(long)]

@@ -5,7 +5,6 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -19,30 +18,8 @@ use crate::deploy::results::{ForwardedResults, HostResult};
 use crate::exit_code::Exit;
 use crate::invocation::arguments::ClusterCall;
 use crate::output::Output;
+use crate::remote::public::{HostReply, PHASE, WAITING_FOR_ALL, collect};
 use crate::remote::{Reply, SHORT_LIMIT};
-
-pub(super) const PHASE: &str = "hosts";
-/// A host that is switched off delays every command by the timeout of `ssh`.
-pub(super) const WAITING_FOR_ALL: &str = "waiting until every host has responded";
-
-/// The name of a host, and the result of the command there.
-pub(crate) type HostReply = (String, Result<Reply, CommandError>);
-
-/// Runs `provision` with `arguments` on all hosts in parallel. A host that needs longer than `limit` has failed.
-pub(crate) fn collect(
-    path: &Path,
-    arguments: &[&str],
-    limit: Duration,
-    output: &Output,
-) -> Result<Vec<HostReply>, CommandError> {
-    let context = Context::new(ClusterFile::read(path)?, reading_within(limit), output)?;
-    let bar = output.bar(PHASE);
-    bar.message(WAITING_FOR_ALL);
-    Ok(parallel_map(&context.remotes, |host| {
-        let reply = host.probe(&[]).and_then(|()| host.provision_text(arguments, &|_| {}));
-        (host.entry.name.to_string(), reply)
-    }))
-}
 
 /// On which hosts a command runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -95,7 +72,7 @@ pub(crate) fn run(call: &ClusterCall<'_>, limit: Duration, output: &Output) -> R
 }
 
 /// Prints the JSON events of the hosts, and returns their results by name.
-pub(crate) fn relay_events(replies: Vec<HostReply>, output: &Output) -> BTreeMap<String, HostResult> {
+pub(super) fn relay_events(replies: Vec<HostReply>, output: &Output) -> BTreeMap<String, HostResult> {
     let mut results = Results::default();
     for (name, reply) in replies {
         results.add(name, reply, output);
@@ -104,19 +81,25 @@ pub(crate) fn relay_events(replies: Vec<HostReply>, output: &Output) -> BTreeMap
 }
 
 /// Runs the command on one host at a time, and prints its output as it arrives.
-pub(crate) fn run_in_turn(call: &ClusterCall<'_>, scope: Scope, output: &Output) -> Result<Exit, CommandError> {
+pub(crate) fn run_in_turn(
+    call: &ClusterCall<'_>,
+    scope: Scope,
+    is_change: bool,
+    output: &Output,
+) -> Result<Exit, CommandError> {
     let file = ClusterFile::read(call.file)?;
     let context = match scope {
-        Scope::Rolling => Context::open(
+        Scope::Rolling if is_change => Context::open(
             file,
             Options {
                 wait: LOCK_TIMEOUT,
                 ..Options::changing()
             },
             output,
-        )?,
+        )
+        .map_err(CommandError::before_any_change)?,
         Scope::Any(limit) | Scope::Leader(limit) => Context::new(file, reading_within(limit), output)?,
-        Scope::Each => Context::new(file, reading_within(SHORT_LIMIT), output)?,
+        Scope::Each | Scope::Rolling => Context::new(file, reading_within(SHORT_LIMIT), output)?,
     };
     let bar = output.bar(PHASE);
     bar.message(WAITING_FOR_ALL);
@@ -127,6 +110,10 @@ pub(crate) fn run_in_turn(call: &ClusterCall<'_>, scope: Scope, output: &Output)
         Ok::<_, CommandError>(state.flatten().unwrap_or_default())
     });
     bar.clear();
+    if is_change {
+        context.require_own_release().map_err(CommandError::before_any_change)?;
+    }
+
     let mut hosts: Vec<_> = context.remotes.iter().zip(states).collect();
     scope.select(&mut hosts, |(_, state)| match state {
         Err(_) => Role::Unreachable,
@@ -145,7 +132,7 @@ pub(crate) fn run_in_turn(call: &ClusterCall<'_>, scope: Scope, output: &Output)
             bar.message(&waiting);
         };
         bar.message(&waiting);
-        let reply = state.and_then(|_| host.provision_text(&command_line(call, output), &show_line));
+        let reply = state.and_then(|_| host.run_public(&command_line(call, output), &show_line));
         bar.clear();
         let exit = results.add(name, reply, output);
         if scope == Scope::Rolling && !matches!(exit, Exit::Done | Exit::ChangesPending) {
@@ -174,7 +161,7 @@ fn command_line<'a>(call: &'a ClusterCall<'_>, output: &Output) -> Vec<&'a str> 
         .collect()
 }
 
-pub(crate) fn show_heading(name: &str, output: &Output) {
+pub(super) fn show_heading(name: &str, output: &Output) {
     output.line(&output.paint("1", &format!("=== {name}")));
 }
 

@@ -9,11 +9,12 @@ use crate::backup::hash_file;
 use crate::cluster_file::ClusterFile;
 use crate::command::{CommandError, Hint};
 use crate::deploy::context::{Context, Options};
+use crate::deploy::requests::CreateBackup;
 use crate::deploy::results::ClusterBackup;
 use crate::exit_code::Exit;
 use crate::host::{file_error, remove_if_present, sync_parent};
 use crate::output::{Output, StepStatus};
-use crate::remote::{Remote, Request};
+use crate::remote::Remote;
 
 const PHASE: &str = "backup";
 
@@ -70,12 +71,10 @@ pub(crate) fn run(path: &Path, arguments: &CreateArguments, output: &Output) -> 
 
 fn create(host: &Remote, arguments: &CreateArguments) -> Result<SavedBackup, CommandError> {
     host.probe(&[])?;
-    let saved: SavedBackup = host
-        .send(Request::CreateBackup {
-            is_local: arguments.local,
-        })?
-        .success()?
-        .result()?;
+    let saved = host.send(&CreateBackup {
+        endpoint: None,
+        is_local: arguments.local,
+    })?;
     if saved.backup.lacks_quorum() {
         return Err(host.error(
             Exit::Unhealthy,

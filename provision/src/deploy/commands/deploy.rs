@@ -1,15 +1,16 @@
 //! `provision deploy`: makes the hosts of a cluster's file match it, by running their own commands over ssh.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 
 use crate::cluster_file::ClusterFile;
+use crate::command::CommandError;
 use crate::command::guard::Consent;
-use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ClusterId, StoragePrefix, TimeSpan};
 use crate::deploy::context::{AbsentHosts, Context, DEFAULT_TRIAL, DEFAULT_WAIT, Options, PackageUse, UpgradeOptions};
 use crate::deploy::converge::{Run, converge, with_next_step};
+use crate::deploy::going_back;
 use crate::deploy::plan::Intent;
 use crate::exit_code::Exit;
 use crate::output::Output;
@@ -19,9 +20,9 @@ pub(crate) struct DeployArguments {
     /// The cluster's file; provision init-config --hosts writes one
     #[arg(value_name = "FILE", required_unless_present = "cluster")]
     file: Option<PathBuf>,
-    /// The file, as for the other commands. Beside FILE, it is the earlier spelling of `--from-cluster`.
-    #[arg(long, hide = true)]
-    cluster: Option<String>,
+    /// The cluster's file, as for the other commands
+    #[arg(long, hide = true, conflicts_with = "file")]
+    cluster: Option<PathBuf>,
     /// Print the plan and change nothing
     #[arg(long, visible_alias = "dry-run")]
     plan: bool,
@@ -57,7 +58,7 @@ pub(crate) struct DeployArguments {
     pub(crate) restore: Option<String>,
     /// With --restore: the cluster in the bucket, if there is more than one candidate
     #[arg(long, value_name = "ID", requires = "restore")]
-    from_cluster: Option<StoragePrefix>,
+    pub(crate) from_cluster: Option<StoragePrefix>,
     /// With --restore: the cluster's name (cluster.token), to replace existing data without a prompt
     #[arg(long, value_name = "NAME", requires = "restore")]
     pub(crate) confirm: Option<String>,
@@ -79,23 +80,16 @@ pub(crate) struct DeployArguments {
 }
 
 impl DeployArguments {
-    /// The cluster's file, and the cluster in the bucket.
-    pub(crate) fn file_and_source(&self) -> Result<(&Path, Option<StoragePrefix>), CommandError> {
-        match (&self.file, &self.cluster) {
-            (Some(file), None) => Ok((file, self.from_cluster)),
-            (None, Some(file)) => Ok((Path::new(file), self.from_cluster)),
-            (Some(file), Some(id)) if self.restore.is_some() && self.from_cluster.is_none() => {
-                Ok((file, Some(id.parse().map_err(CommandError::usage)?)))
-            }
-            _ => Err(CommandError::usage("name the cluster's file once")
-                .hint(Hint::run("as in", shell_command!["provision", "deploy", "FILE"]))),
-        }
+    fn read_file(&self) -> Result<ClusterFile, CommandError> {
+        let path = self.file.as_ref().or(self.cluster.as_ref());
+        let file = ClusterFile::read(path.expect("clap requires one"))?;
+        check_names(&file, self)?;
+        Ok(file)
     }
 
     /// Logs in to the hosts.
     pub(crate) fn open<'a>(&self, output: &'a Output) -> Result<(Context<'a>, Run), CommandError> {
-        let file = ClusterFile::read(self.file_and_source()?.0)?;
-        check_names(&file, self)?;
+        let file = self.read_file()?;
         let context = Context::open(file, self.options(), output).map_err(CommandError::before_any_change)?;
         Ok((context, Run::new(self.intent(), self.plan)))
     }
@@ -138,6 +132,13 @@ impl DeployArguments {
 }
 
 pub(crate) fn run(arguments: &DeployArguments, output: &Output) -> Result<Exit, CommandError> {
+    if arguments.downgrade {
+        let file = arguments.read_file()?;
+        if let Some(package) = going_back::earlier_package(&file) {
+            return going_back::prepare(file, &package, arguments.options(), output);
+        }
+    }
+
     let (context, mut run) = arguments.open(output)?;
     let result = converge(&context, &mut run);
     if arguments.plan {

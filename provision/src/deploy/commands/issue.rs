@@ -7,12 +7,13 @@ use std::path::Path;
 use crate::client::parallel_map;
 use crate::cluster_file::ClusterFile;
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::{LeafRole, TlsMode};
+use crate::config::TlsMode;
 use crate::deploy::context::{Context, Options};
 use crate::deploy::converge::Run;
-use crate::deploy::execute::{Credentials, sign};
+use crate::deploy::execute::Credentials;
 use crate::deploy::observe::{Host, observe};
 use crate::deploy::plan::{refuse_foreign, signing_host};
+use crate::deploy::requests::Sign;
 use crate::exit_code::Exit;
 use crate::output::Output;
 use crate::pki::commands::issue::{self, IssueArguments};
@@ -34,16 +35,16 @@ pub(crate) fn run(path: &Path, request: &IssueArguments, output: &Output) -> Res
             time_limit: SHORT_LIMIT,
             ..Options::reading()
         };
-        let (signer, ca_flag) = find_signer(Context::new(file.clone(), options, output)?)?;
-        let roles: Vec<LeafRole> = requests.iter().map(|it| it.role).collect();
-        let flags = request.for_signer();
-        let flags: Vec<&str> = ca_flag.into_iter().chain(flags.iter().map(String::as_str)).collect();
-        sign(&signer.remote, &roles, &flags)
+        let (signer, uses_next_ca) = find_signer(Context::new(file.clone(), options, output)?)?;
+        signer.remote.send(&Sign {
+            certificates: requests.to_vec(),
+            uses_next_ca,
+        })
     })
 }
 
-/// Returns a host with the CA, and during a rotation the flag for the new CA. The other hosts may be down.
-fn find_signer(mut context: Context<'_>) -> Result<(Host, Option<&'static str>), CommandError> {
+/// Returns a host with the CA, and whether it signs with the new CA of a rotation. The other hosts may be down.
+fn find_signer(mut context: Context<'_>) -> Result<(Host, bool), CommandError> {
     let probes = parallel_map(std::mem::take(&mut context.remotes), |remote| {
         remote.probe(&[]).map(|()| remote)
     });
@@ -63,6 +64,6 @@ fn find_signer(mut context: Context<'_>) -> Result<(Host, Option<&'static str>),
             shell_command!["provision", "deploy", context.file_argument()],
         )));
     };
-    let ca_flag = Credentials::new(&context, &hosts, Some(signer)).and_then(|it| it.ca_flag());
-    Ok((signer.clone(), ca_flag))
+    let uses_next_ca = Credentials::new(&context, &hosts, Some(signer)).is_some_and(|it| it.uses_next_ca());
+    Ok((signer.clone(), uses_next_ca))
 }

@@ -18,12 +18,13 @@ use crate::deploy::execute::{self, Credentials, read_authority_file, write_autho
 use crate::deploy::observe::{Host, observe};
 use crate::deploy::plan::Intent;
 use crate::deploy::plan::rotation::{self, Next};
+use crate::deploy::requests::{AdvanceRotation, Change};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
 use crate::pki::commands::rotate::RotateArguments;
 use crate::pki::results::RotationResult;
 use crate::pki::{CertDir, CertificateAuthority, Rotation, RotationPhase};
-use crate::remote::{Readers, Request, Script};
+use crate::remote::{Readers, Script};
 
 const PHASE: &str = "pki";
 /// The longest run has no old key: it removes lost members, starts, distributes the trust, switches, installs the key,
@@ -88,7 +89,7 @@ impl Rotator<'_> {
                 Next::Execute(steps) => execute::steps(context, &steps)?,
                 Next::Start(signer) if self.is_done => return self.finish(&hosts, signer),
                 Next::Start(signer) => {
-                    self.send(signer, Request::StartRotation)?;
+                    signer.remote.send(&Change::StartRotation)?;
                     self.report(signer, "created a new CA, and new keys for this host");
                     self.has_started = true;
                 }
@@ -128,12 +129,6 @@ impl Rotator<'_> {
         )))
     }
 
-    fn send(&self, host: &Host, request: Request<'_>) -> Result<(), CommandError> {
-        execute::send_until_unlocked(self.context, &host.remote, request, &|_| {})?
-            .success()
-            .map(drop)
-    }
-
     fn report(&self, host: &Host, change: &str) {
         self.context.count_change();
         self.context.show(StepStatus::Changed, host.name(), PHASE, change);
@@ -143,7 +138,6 @@ impl Rotator<'_> {
         Credentials::new(self.context, hosts, Some(signer)).map_or(Ok(()), |it| it.update().map(drop))
     }
 
-    /// Writes the files that the host's own `rotate-ca` would, so this works with hosts of earlier releases too.
     fn start_without_key(&mut self, signer: &Host) -> Result<(), CommandError> {
         let ca = CertificateAuthority::generate(self.context.file.name.as_str(), clock::unix_seconds())?;
         write_authority_file(signer, "next.key", &ca.key_pem())?;
@@ -238,7 +232,7 @@ impl Rotator<'_> {
         self.context.count_change();
         write_authority_file(signer, "ca.key", &read_authority_file(signer, "next.key")?.key_pem())?;
         execute::save_ca(self.context, signer)?;
-        self.send(signer, Request::ReplaceKeys)?;
+        signer.remote.send(&Change::ReplaceKeys)?;
         self.report(signer, "the new CA issues certificates, and this host has new keys");
         self.has_installed_key = true;
         Ok(())
@@ -253,37 +247,31 @@ impl Rotator<'_> {
             .collect();
         let mut deadline = Deadline::within(self.request.wait.as_duration());
         loop {
-            self.let_follow(signer, &others)?;
-            let outcome = signer.remote.send(Request::AdvanceRotation)?;
+            let_follow(signer, &others)?;
+            let outcome = signer.remote.send_once(&AdvanceRotation, &|_| {});
             let (reached, pending): (Vec<_>, Vec<_>) = outcome
-                .steps()?
+                .steps
                 .into_iter()
                 .partition(|step| step.status == StepStatus::Changed);
-            self.is_done = outcome.exit == Exit::Done && rotation.replaces_keys;
+            self.is_done = matches!(outcome.result, Ok(true)) && rotation.replaces_keys;
             for step in &reached {
                 self.report(signer, &step.detail);
                 execute::save_ca(self.context, signer)?;
                 deadline = Deadline::within(self.request.wait.as_duration());
             }
             let has_time = !reached.is_empty() || !deadline.remaining().is_zero();
-            match outcome.exit {
-                Exit::PartlyDone | Exit::Deferred if has_time => std::thread::sleep(POLL_INTERVAL),
-                Exit::PartlyDone => {
-                    let details: Vec<String> = pending.into_iter().map(|step| step.detail).collect();
-                    return Err(CommandError::of_hosts(Exit::PartlyDone, details.join("\n")));
-                }
-                _ => break outcome.success().map(drop)?,
+            let is_deferred = matches!(&outcome.result, Err(error) if error.exit() == Exit::Deferred);
+            if !(is_deferred && has_time) && outcome.result? {
+                break;
             }
+            if !has_time {
+                let details: Vec<String> = pending.into_iter().map(|step| step.detail).collect();
+                return Err(CommandError::of_hosts(Exit::PartlyDone, details.join("\n")));
+            }
+            std::thread::sleep(POLL_INTERVAL);
         }
         // Without the old key, the signing host cannot test whether the others have dropped the old CA, and does not wait.
-        self.let_follow(signer, &others)
-    }
-
-    fn let_follow(&self, signer: &Host, others: &[&Host]) -> Result<(), CommandError> {
-        let authority = execute::read_authority(signer)?;
-        others
-            .iter()
-            .try_for_each(|host| execute::copy_authority(self.context, &authority, host, Request::RenewCertificates))
+        let_follow(signer, &others)
     }
 
     fn finish(&self, hosts: &[Host], signer: &Host) -> Result<Exit, CommandError> {
@@ -310,6 +298,13 @@ impl Rotator<'_> {
         }
         Ok(Exit::Done)
     }
+}
+
+fn let_follow(signer: &Host, others: &[&Host]) -> Result<(), CommandError> {
+    let authority = execute::read_authority(signer)?;
+    others
+        .iter()
+        .try_for_each(|host| execute::copy_authority(&authority, host, &Change::RenewCertificates))
 }
 
 fn write_rotation(signer: &Host, rotation: &Rotation) -> Result<(), CommandError> {

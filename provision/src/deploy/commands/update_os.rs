@@ -1,6 +1,7 @@
 //! `provision update-os --cluster`: updates and reboots the hosts one at a time, the leader last.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use provision_base::package_manager::PackageManager;
@@ -10,25 +11,31 @@ use crate::cluster_file::ClusterFile;
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::deploy::context::{Context, LOCK_TIMEOUT, Options};
 use crate::deploy::observe::{ClusterMember, HostState, inspect};
+use crate::deploy::requests::UpdateOs;
 use crate::deploy::results::UpdatedHosts;
 use crate::exit_code::Exit;
-use crate::invocation::arguments::ClusterCall;
-use crate::maintenance::commands::update_os::UpdateResult;
+use crate::maintenance::commands::update_os::UpdateOsArguments;
 use crate::output::{Output, StepStatus};
-use crate::remote::{Progress, Remote, Request};
+use crate::remote::{Progress, Remote};
 
 const PHASE: &str = "update-os";
 /// How long a host may take to reboot and rejoin. Servers spend minutes in their firmware.
 const REBOOT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) fn run(call: &ClusterCall<'_>, is_plan: bool, output: &Output) -> Result<Exit, CommandError> {
+pub(crate) fn run(path: &Path, arguments: &UpdateOsArguments, output: &Output) -> Result<Exit, CommandError> {
+    let UpdateOsArguments {
+        plan: is_plan,
+        wait,
+        reboot,
+        ..
+    } = *arguments;
     let options = Options {
         takes_locks: !is_plan,
         wait: LOCK_TIMEOUT,
         ..Options::changing()
     };
-    let context = Context::open(ClusterFile::read(call.file)?, options, output)?;
+    let context = Context::open(ClusterFile::read(path)?, options, output)?;
     CommandError::collect(context.remotes.iter().map(|host| require_apt(host)))
         .map_err(CommandError::before_any_change)?;
 
@@ -55,22 +62,18 @@ pub(crate) fn run(call: &ClusterCall<'_>, is_plan: bool, output: &Output) -> Res
         };
         let table = output.progress_table(PHASE);
         let row = table.row(name);
-        let outcome = host.send_with_progress(Request::Forwarded(&call.arguments), &|text| row.show(text));
+        let outcome = host.send_once(&UpdateOs { is_plan, wait, reboot }, &|text| row.show(text));
         drop(row);
-        let outcome = outcome.map_err(|error| stop(has_changed, error))?;
-        for step in outcome.steps().map_err(|error| stop(has_changed, error))? {
+        for step in outcome.steps {
             has_changed |= step.status == StepStatus::Changed;
             if !matches!(step.status, StepStatus::Skipped | StepStatus::Failed) {
                 context.show(step.status, name, PHASE, &step.detail);
             }
         }
-        if outcome.exit == Exit::ChangesPending {
-            exit = outcome.exit;
+        let (result, is_pending) = outcome.result.map_err(|error| stop(has_changed, error))?;
+        if is_pending {
+            exit = Exit::ChangesPending;
         }
-        let result: UpdateResult = outcome
-            .success_or(Exit::ChangesPending)
-            .and_then(|outcome| outcome.result())
-            .map_err(|error| stop(has_changed, error))?;
         if result.rebooting && !is_plan {
             let (start_time, row) = (clock::now(), table.row(name));
             let after = wait_for_reboot(&host, &|text| row.show(text)).map_err(|error| stop(true, error))?;

@@ -2,19 +2,19 @@
 
 use std::path::Path;
 
-use super::{Task, send_until_unlocked};
+use super::Task;
 use crate::command::{CommandError, Failure};
 use crate::config::{LeafRole, TlsMode};
 use crate::deploy::context::Context;
 use crate::deploy::observe::Host;
+use crate::deploy::requests::Change;
 use crate::exit_code::Exit;
 use crate::host::HostError;
 use crate::output::StepStatus;
-use crate::pki::commands::issue::Signed;
 use crate::pki::{
     APPLICATIONS_FILE, Applications, AuthorityChange, CertDir, CertificateAuthority, SharedAuthority, signing_files,
 };
-use crate::remote::{Readers, Remote, Request, Script};
+use crate::remote::{Readers, Script};
 
 impl Task<'_> {
     pub(super) fn restore_ca(&self) -> Result<(), CommandError> {
@@ -47,7 +47,7 @@ impl Task<'_> {
             self.run_script(&Script::Remove(&keys))?;
         }
 
-        copy_authority(self.context, &read_authority(signer)?, host, Request::InitCa)?;
+        copy_authority(&read_authority(signer)?, host, &Change::InitCa)?;
         if host.state.member.is_some() {
             self.run_script(&Script::StartSigner)?;
         }
@@ -62,19 +62,9 @@ pub(crate) fn read_authority(host: &Host) -> Result<SharedAuthority, CommandErro
     })
 }
 
-/// Gives `host` the CA, and has it `issue` its certificates. It writes the files itself, so the host may run any release.
-pub(crate) fn copy_authority(
-    context: &Context<'_>,
-    authority: &SharedAuthority,
-    host: &Host,
-    issue: Request<'_>,
-) -> Result<(), CommandError> {
+/// Gives `host` the CA, and has it `issue` its certificates.
+pub(crate) fn copy_authority(authority: &SharedAuthority, host: &Host, issue: &Change) -> Result<(), CommandError> {
     let remote = &host.remote;
-    let send = |request| {
-        send_until_unlocked(context, remote, request, &|_| {})?
-            .success()
-            .map(drop)
-    };
 
     // Any other host has had no certificates since the rotation began.
     let has_used_keys = host
@@ -92,9 +82,9 @@ pub(crate) fn copy_authority(
             }
             AuthorityChange::Issue { new_keys } => {
                 if new_keys && has_used_keys {
-                    send(Request::ReplaceKeys)?;
+                    remote.send(&Change::ReplaceKeys)?;
                 }
-                send(issue)?;
+                remote.send(issue)?;
             }
         }
     }
@@ -171,20 +161,6 @@ pub(crate) fn save_ca(context: &Context<'_>, host: &Host) -> Result<(), CommandE
         context.show(StepStatus::Changed, host.name(), "pki", &text);
     }
     Ok(())
-}
-
-/// Runs `provision pki issue` with `flags` on a host with the CA, and fetches the files of `roles`. The host keeps no key.
-pub(crate) fn sign(signer: &Remote, roles: &[LeafRole], flags: &[&str]) -> Result<Signed, CommandError> {
-    let program = &signer.program();
-    let text = signer.run(&Script::Issue { program, roles, flags })?;
-    let files: Vec<String> = text.split_terminator("\n\n").map(|it| format!("{it}\n")).collect();
-    match files.split_first() {
-        Some((bundle, rest)) if rest.len() == 2 * roles.len() => Ok(Signed {
-            bundle: bundle.clone(),
-            pairs: rest.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect(),
-        }),
-        _ => Err(signer.error(Exit::Failed, "the certificates are incomplete")),
-    }
 }
 
 fn failed(error: &HostError) -> CommandError {

@@ -4,24 +4,20 @@ use crate::checks::{FindingEvent, Verdict};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{CheckId, Profile};
 use crate::deploy::observe::Host;
+use crate::deploy::requests::Check;
 use crate::exit_code::Exit;
-use crate::remote::{Outcome, Progress, Request};
+use crate::remote::Progress;
 
 /// Checks that only warn on a single host, whose peers may be set up later. Here all hosts must work together.
 const REQUIRED_FOR_NEW_MEMBERS: [CheckId; 2] = [CheckId::NetReach, CheckId::NetFirewall];
 
 /// Returns the warnings.
 pub(super) fn run(host: &Host, progress: Progress<'_>) -> Result<Vec<String>, CommandError> {
+    let settings_only = host.checks_only_settings();
     let findings = host
         .remote
-        .send_with_progress(
-            Request::Check {
-                settings_only: host.checks_only_settings(),
-            },
-            progress,
-        )?
-        .success_or(Exit::CheckFailed)?
-        .findings()?;
+        .send_until_unlocked(&Check { settings_only }, progress)
+        .result?;
     let is_strict = !host.state.has_data && host.spec().profile == Profile::Prod;
     let is_required = |check: &str| is_strict && REQUIRED_FOR_NEW_MEMBERS.iter().any(|id| id.name() == check);
     let (failed, warnings): (Vec<_>, Vec<_>) = findings
@@ -31,7 +27,7 @@ pub(super) fn run(host: &Host, progress: Progress<'_>) -> Result<Vec<String>, Co
     if failed.is_empty() {
         return Ok(warning_texts(&warnings, host.state.member.is_some()));
     }
-    let problem = |finding: &&FindingEvent| format!("{}: {}", host.name(), finding_text(finding));
+    let problem = |finding: &&FindingEvent| format!("{}: {finding}", host.name());
     let hint = |finding: &&FindingEvent| {
         if finding.required {
             return Hint::text(format!("to accept it, remove {} from preflight.require", finding.check));
@@ -43,17 +39,6 @@ pub(super) fn run(host: &Host, progress: Progress<'_>) -> Result<Vec<String>, Co
     };
     let problems: Vec<String> = failed.iter().map(problem).collect();
     Err(CommandError::of_hosts(Exit::CheckFailed, problems.join("\n")).with_hints(failed.iter().map(hint)))
-}
-
-/// Fails unless the command has succeeded. Some commands check the host again, and fail because of a finding.
-pub(super) fn require_success(host: &Host, outcome: Outcome) -> Result<(), CommandError> {
-    let findings = outcome.findings()?;
-    outcome.success().map(drop).map_err(|error| {
-        let failed = findings.iter().filter(|finding| finding.status == Verdict::Fail);
-        failed.fold(error, |error, finding| {
-            error.and(format!("{}: {}", host.name(), finding_text(finding)))
-        })
-    })
 }
 
 /// A new host gets each warning with its advice. A member is checked for every change, so it gets only one line.
@@ -73,14 +58,6 @@ fn warning_texts(warnings: &[&FindingEvent], is_member: bool) -> Vec<String> {
             advice => format!("{}: {}; {advice}", it.check, it.value),
         })
         .collect()
-}
-
-/// A finding of `provision check`, with its advice.
-fn finding_text(finding: &FindingEvent) -> String {
-    format!(
-        "check {} found {} (wanted: {}); {}",
-        finding.check, finding.value, finding.threshold, finding.fix
-    )
 }
 
 #[cfg(test)]

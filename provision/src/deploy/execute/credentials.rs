@@ -1,14 +1,15 @@
 //! The certificates and settings that the operator's machine keeps, for itself and for the applications.
 
-use super::{save_ca, sign};
+use super::save_ca;
 use crate::applications::files::ApplicationFiles;
 use crate::command::CommandError;
-use crate::config::{ClientEntry, LeafRole};
+use crate::config::{ClientEntry, LeafRole, TimeSpan};
 use crate::deploy::context::Context;
 use crate::deploy::observe::Host;
 use crate::deploy::plan::applications::wanted_clients;
+use crate::deploy::requests::Sign;
 use crate::output::StepStatus;
-use crate::pki::{PkiInventory, RevokedUsers};
+use crate::pki::{CertificateSpec, PkiInventory, RevokedUsers, common_name};
 
 /// The certificates that [`Credentials::update`] has issued.
 #[derive(Clone, Copy, Default)]
@@ -44,9 +45,9 @@ impl<'a> Credentials<'a> {
         &self.signer.state.pki
     }
 
-    /// The flag with which the host signs with the CA that stays.
-    pub(crate) fn ca_flag(&self) -> Option<&'static str> {
-        (self.pki().authority.as_deref() != Some(self.ca())).then_some("--next-ca")
+    /// Whether the CA that stays is the new one of a rotation.
+    pub(crate) fn uses_next_ca(&self) -> bool {
+        self.pki().authority.as_deref() != Some(self.ca())
     }
 
     /// The fingerprint of the CA that stays.
@@ -96,16 +97,13 @@ impl<'a> Credentials<'a> {
             for_applications: 0,
         };
         if issued.for_operator {
-            secrets.save_client(self.issue(&[])?.each_ref().map(String::as_str))?;
+            let files = self.issue(common_name(LeafRole::Client, &[]), file.tls.validity)?;
+            secrets.save_client(files.each_ref().map(String::as_str))?;
             show("issued a client certificate for this machine");
         }
-        // A host of an earlier release does not report it.
-        if !bundle.is_empty() {
-            secrets.save_client_bundle(bundle)?;
-        }
+        secrets.save_client_bundle(bundle)?;
         let lines = self.files().update(|client, user| {
-            let validity = client.validity(&file.tls).to_string();
-            let [_, certificate, key] = self.issue(&["--common-name", user, "--validity", &validity])?;
+            let [_, certificate, key] = self.issue(user.to_owned(), client.validity(&file.tls))?;
             Ok((certificate, key))
         })?;
         for line in &lines {
@@ -130,9 +128,17 @@ impl<'a> Credentials<'a> {
     }
 
     /// Returns the trusted CAs, a new certificate and its key.
-    fn issue(&self, flags: &[&str]) -> Result<[String; 3], CommandError> {
-        let flags = [&["--role=client"], flags, self.ca_flag().as_slice()].concat();
-        let mut signed = sign(&self.signer.remote, &[LeafRole::Client], &flags)?;
+    fn issue(&self, common_name: String, validity: TimeSpan) -> Result<[String; 3], CommandError> {
+        let certificate = CertificateSpec {
+            role: LeafRole::Client,
+            common_name,
+            names: Vec::new(),
+            validity,
+        };
+        let mut signed = self.signer.remote.send(&Sign {
+            certificates: vec![certificate],
+            uses_next_ca: self.uses_next_ca(),
+        })?;
         let (certificate, key) = signed.pairs.remove(0);
         Ok([signed.bundle, certificate, key])
     }

@@ -10,12 +10,13 @@ use crate::config::{ByteSize, ClusterId, TlsMode};
 use crate::deploy::context::Context;
 use crate::deploy::observe::{Host, RecoveryRecord};
 use crate::deploy::plan::applications::{AccessPlan, PHASE as CLIENTS};
+use crate::deploy::requests::ListBucket;
 use crate::deploy::results::{DeployedCluster, DeployedMember};
 use crate::deploy::situation;
 use crate::diagnosis::{BackupAge, State};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
-use crate::remote::{Request, Script};
+use crate::remote::Script;
 
 /// The key with which the cluster is tested.
 const TEST_KEY: &str = "/provision/deploy/test";
@@ -37,11 +38,10 @@ pub(crate) fn set_clients(context: &Context<'_>, hosts: &[Host], plan: &AccessPl
         return Ok(());
     }
     context.count_change();
-    let wanted = serde_json::to_string(&plan.wanted).expect("it can be serialized");
     super::recorded(context, hosts, || {
         // The later hosts find the users in place, and only store the list.
         let mut hosts = [&plan.host].into_iter().chain(&plan.outdated_signers);
-        hosts.try_for_each(|host| host.remote.send(Request::SetClients(&wanted))?.success().map(drop))
+        hosts.try_for_each(|host| host.remote.send(&plan.wanted))
     })?;
     for change in &plan.changes {
         context.show(StepStatus::Changed, plan.host.name(), CLIENTS, change);
@@ -76,7 +76,7 @@ pub(crate) fn make_first_backup(context: &Context<'_>, hosts: &[Host], is_first:
     let recovery = RecoveryRecord::find(hosts).filter(|(_, record)| !record.has_backup);
     let has_none = hosts
         .iter()
-        .all(|host| host.state.observation().backup == Some(BackupAge::Missing));
+        .all(|host| host.state.observation.backup == Some(BackupAge::Missing));
     let first = if is_first || has_none { hosts.first() } else { None };
     match recovery.map(|(host, _)| host).or(first) {
         Some(host) => back_up(context, host, "the first backup"),
@@ -166,12 +166,11 @@ fn test_bucket(host: &Host) -> Result<(), CommandError> {
     if host.spec().backup.remote.is_none() {
         return Ok(());
     }
-    let outcome = host.remote.send(Request::ListBucket)?;
-    if outcome.exit == Exit::Done {
+    let Err(error) = host.remote.send(&ListBucket) else {
         return Ok(());
-    }
-    let text = format!("its backups cannot reach the bucket: {}", outcome.error);
-    Err(host.remote.error(Exit::Unhealthy, &text).hint(Hint::text(
+    };
+    let text = format!("the backups cannot reach the bucket from {error}");
+    Err(CommandError::of_hosts(Exit::Unhealthy, text).hint(Hint::text(
         "deploy.backup_credentials copies the credentials to the hosts",
     )))
 }

@@ -9,7 +9,7 @@ mod record;
 mod retirement;
 
 pub(crate) use certificates::{
-    copy_authority, delete_saved_ca, read_authority, read_authority_file, save_ca, sign, write_authority_file,
+    copy_authority, delete_saved_ca, read_authority, read_authority_file, save_ca, write_authority_file,
 };
 pub(crate) use credentials::Credentials;
 pub(crate) use describe::describe;
@@ -20,23 +20,18 @@ pub(crate) use finish::{
 pub(crate) use record::{record_deployment, recorded};
 pub(crate) use retirement::{BucketSecret, delete_bucket_secrets, retire};
 
-use std::time::Duration;
-
 use super::context::Context;
 use super::observe::Host;
 use super::plan::{Action, Step};
+use super::requests::Change;
 use crate::client::parallel_map;
-use crate::clock::{self, Deadline};
+use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::SecretSource;
-use crate::deploy::earlier_releases;
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 use crate::paths;
-use crate::remote::{Input, Outcome, Progress, Readers, Remote, Request, Script};
-
-/// The pause before a command is repeated that found a lock held.
-const RETRY_PAUSE: Duration = Duration::from_secs(2);
+use crate::remote::{Input, Progress, Readers, Script};
 
 /// The work of one step on one host.
 struct Task<'a> {
@@ -110,24 +105,6 @@ fn execute_step<'a>(
     CommandError::collect(errors).map(drop)
 }
 
-/// Sends a request until no lock defers it. A timer may hold one, or a host that has just died.
-pub(crate) fn send_until_unlocked(
-    context: &Context<'_>,
-    remote: &Remote,
-    request: Request<'_>,
-    progress: Progress<'_>,
-) -> Result<Outcome, CommandError> {
-    let deadline = Deadline::within(context.options.wait.as_duration());
-    loop {
-        let outcome = remote.send_with_progress(request, progress)?;
-        if outcome.exit != Exit::Deferred || deadline.remaining().is_zero() {
-            return Ok(outcome);
-        }
-        progress(&outcome.error);
-        std::thread::sleep(RETRY_PAUSE);
-    }
-}
-
 impl Task<'_> {
     /// Returns the warnings of the action.
     fn run(&self, action: &Action<'_>) -> Result<Vec<String>, CommandError> {
@@ -138,47 +115,42 @@ impl Task<'_> {
             Action::Check => return check::run(host, self.progress),
             Action::Install => self.install()?,
             Action::InstallSecrets => self.install_secrets()?,
-            Action::Adopt => self.send(Request::Adopt {
+            Action::Adopt => self.send(&Change::Adopt {
                 wait,
-                // The host may run an earlier release. One that accepts this key also has the flag.
-                pause: host
-                    .entry()
-                    .settings
-                    .get("rolling.pause")
-                    .map(|_| host.spec().rolling_pause),
+                pause: host.spec().rolling_pause,
                 is_unmanaged: context.options.is_unmanaged,
-                data_dir: host.state.etcd_data_dir.as_deref(),
+                data_dir: host.state.etcd_data_dir.as_ref().map(Into::into),
             })?,
             Action::DiscardCertificates => self.run_script(&Script::MoveAside(host.spec().tls.dir.as_str()))?,
             Action::RestoreCa => self.restore_ca()?,
             Action::InitCa => {
-                self.send(Request::InitCa)?;
+                self.send(&Change::InitCa)?;
                 save_ca(context, host)?;
             }
             Action::GetCertificates(signer) => self.get_certificates(signer)?,
             Action::Bootstrap => self
-                .configure(Request::Bootstrap {
+                .configure(&Change::Bootstrap {
                     wait,
                     is_checked: self.is_checked(),
                     overwrites,
                 })
                 .map_err(|error| self.suggest_replacement(error))?,
-            Action::FinishRecovery => self.configure(Request::Bootstrap {
+            Action::FinishRecovery => self.configure(&Change::Bootstrap {
                 wait,
                 is_checked: true,
                 overwrites,
             })?,
-            Action::Apply { now } => self.configure(Request::Apply {
+            Action::Apply { now } => self.configure(&Change::Apply {
                 wait: (!now).then_some(wait),
                 overwrites,
             })?,
-            Action::RemoveLost(name) => self.send(Request::RemoveLost(name))?,
-            Action::Remove(name) => self.send(Request::Remove(name))?,
-            Action::Join => self.join(Request::Join {
+            Action::RemoveLost(name) => self.send(&Change::RemoveLost(name.clone()))?,
+            Action::Remove(name) => self.send(&Change::Remove(name.clone()))?,
+            Action::Join => self.join(&Change::Join {
                 is_checked: self.is_checked(),
             })?,
-            Action::Replace => self.join(Request::Replace {
-                name: host.name(),
+            Action::Replace => self.join(&Change::Replace {
+                name: host.name().to_owned(),
                 is_checked: self.is_checked(),
             })?,
             Action::Upgrade => self.upgrade()?,
@@ -197,9 +169,8 @@ impl Task<'_> {
         !self.host.state.has_data || self.host.state.member.is_some() || self.host.entry().keeps_settings
     }
 
-    fn send(&self, request: Request<'_>) -> Result<(), CommandError> {
-        let outcome = send_until_unlocked(self.context, &self.host.remote, request, self.progress)?;
-        check::require_success(self.host, outcome)
+    fn send(&self, request: &Change) -> Result<(), CommandError> {
+        self.host.remote.send_until_unlocked(request, self.progress).result
     }
 
     fn run_script(&self, script: &Script<'_>) -> Result<(), CommandError> {
@@ -207,14 +178,14 @@ impl Task<'_> {
     }
 
     /// Sends a request that replaces the host's configuration, and keeps what `deploy` did not write.
-    fn configure(&self, request: Request<'_>) -> Result<(), CommandError> {
+    fn configure(&self, request: &Change) -> Result<(), CommandError> {
         if self.host.has_manual_config && !self.overwrites() {
             self.run_script(&Script::KeepCopy(paths::CONFIG_FILE))?;
         }
         self.send_settings(request)
     }
 
-    /// A server finds some damage only when it starts, and a host of an earlier release does not report it.
+    /// A server finds some damage only when it starts.
     fn suggest_replacement(&self, error: CommandError) -> CommandError {
         let (name, state) = (self.host.name(), &self.host.state);
         if state.has_data && state.member.is_none() && self.context.remotes.len() > 2 {
@@ -227,10 +198,10 @@ impl Task<'_> {
         }
     }
 
-    fn join(&self, request: Request<'_>) -> Result<(), CommandError> {
+    fn join(&self, request: &Change) -> Result<(), CommandError> {
         // The commands for joining cannot overwrite files.
         if self.overwrites() {
-            self.configure(Request::Apply {
+            self.configure(&Change::Apply {
                 wait: None,
                 overwrites: true,
             })?;
@@ -239,7 +210,7 @@ impl Task<'_> {
     }
 
     /// Drop-ins would override the settings that the request has applied.
-    fn send_settings(&self, request: Request<'_>) -> Result<(), CommandError> {
+    fn send_settings(&self, request: &Change) -> Result<(), CommandError> {
         self.send(request)?;
         if self.host.entry().keeps_settings {
             return Ok(());
@@ -278,18 +249,19 @@ impl Task<'_> {
     /// The package is installed last, so that a restart never starts a server that has not been tried.
     fn upgrade(&self) -> Result<(), CommandError> {
         let (remote, options) = (&self.host.remote, &self.context.options);
-        let has_flag = |package| earlier_releases::has_downgrade_flag(&package);
-        self.send(Request::TryServer {
-            binary: &remote.packaged(paths::SERVER_BINARY),
+        self.send(&Change::TryServer {
+            binary: remote.packaged(paths::SERVER_BINARY).into(),
             wait: options.wait,
             trial: options.upgrade.trial,
-            is_downgrade: options.upgrade.may_downgrade && remote.machine().package.is_some_and(has_flag),
+            is_downgrade: options.upgrade.may_downgrade,
             is_repeated: options.upgrade.may_repeat,
         })
         .map_err(suggest_old_package)?;
         if remote.staged_package().is_some() {
             self.install()?;
-            self.send(Request::UseInstalledServer)?;
+            self.send(&Change::UseInstalledServer {
+                trial: options.upgrade.trial,
+            })?;
         }
         Ok(())
     }

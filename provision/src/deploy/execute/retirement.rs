@@ -55,6 +55,10 @@ fn try_retire(context: &Context<'_>, hosts: &[Host], name: &str, has_ca: bool) -
         ..remaining.entry().clone()
     });
     remote.probe(&[])?;
+    if remote.machine().other_release().is_some() {
+        remote.probe(remaining.remote.machine().package.as_slice())?;
+        remote.stage_package(&|_| {})?;
+    }
     let state = inspect(&remote, &|_| {})?;
     let is_former_member = state.cluster_id() == remaining.state.cluster_id()
         && state

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use crate::backup::BackupMeta;
-use crate::backup::commands::list::BackupList;
 use crate::clock;
 use crate::command::CommandError;
 use crate::config::{KeySource, StoragePrefix};
-use crate::exit_code::Exit;
-use crate::remote::{Readers, Remote, Request, Script};
+use crate::deploy::requests::ListBucket;
+use crate::remote::request::Settings;
+use crate::remote::{Remote, Script};
 
 /// What the bucket knows about a cluster.
 #[derive(Clone, Debug, Default)]
@@ -35,26 +35,25 @@ pub(crate) fn find_backups(host: &Remote, origin: Option<StoragePrefix>) -> Resu
         return Ok(Backups::None);
     };
     // The host may have neither its configuration nor its credentials yet.
-    let files =
-        ["toml", "keys"].map(|end| format!("/run/provision/deploy-bucket-{}.{end}", clock::unix_time().as_nanos()));
-    let [config, keys] = &files;
+    let keys = format!("/run/provision/deploy-bucket-{}.keys", clock::unix_time().as_nanos());
     let mut settings = host.entry.settings.clone();
     let mut secrets = host.entry.secret_files.iter();
     if let Some(file) = secrets.find(|it| KeySource::Secret(it.to.clone()) == bucket.credentials && it.from.exists()) {
-        host.upload(&file.from, keys)?;
+        host.upload(&file.from, &keys)?;
         settings.set("backup.remote.credentials", keys.as_str());
     }
-    host.write_file(config, &settings.to_config(), Readers::None)?;
-    let outcome = host.send_with_config(Request::ListBucket, Some(config), &|_| {})?;
-    host.run(&Script::Remove(&files))?;
-    if outcome.exit != Exit::Done {
-        return Ok(Backups::Unknown(outcome.error));
-    }
-    let mut backups = outcome.verified_backups()?;
+    let outcome = host.send_with_settings(&ListBucket, Settings::Sent(settings.to_config()), &|_| {});
+    host.run(&Script::Remove(&[keys]))?;
+    let listing = match outcome.result {
+        Ok(listing) => listing,
+        Err(error) => return Ok(Backups::Unknown(error.to_string())),
+    };
+
+    let mut backups = listing.verified;
     backups.retain(|backup| backup.cluster_name.as_deref() == Some(host.entry.spec.token.as_str()));
     // The name of a backup's cluster is in the file that cannot be read.
     if backups.is_empty()
-        && let Some(error) = outcome.result::<BackupList>()?.read_errors.pop()
+        && let Some(error) = listing.read_error
     {
         return Ok(Backups::Unknown(error));
     }

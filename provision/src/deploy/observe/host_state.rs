@@ -1,45 +1,36 @@
-//! The state of one host, as `provision inspect` reports it to `provision deploy`.
+//! The state of one host, as it reports it to `provision deploy`.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::client::access::AccessState;
-use crate::client::{MemberHealth, PeerMember, WriteRefusal};
-use crate::command::Failure;
+use crate::client::{MemberHealth, PeerMember};
 use crate::config::{ClusterId, ClusterRecord, MemberId, Stage};
-use crate::diagnosis::{Condition, MemberState, Observation};
+use crate::diagnosis::{MemberState, Observation};
 use crate::pki::PkiInventory;
 
 /// An etcd that the cluster's file does not describe.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct OtherEtcd {
     pub(crate) name: Option<String>,
     /// The configuration that `provision adopt` derives.
     pub(crate) config: String,
 }
 
-/// The two commands may be of different versions, so keep the keys, and add new ones with a default.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct HostState {
-    /// The host's `PROTOCOL`.
-    #[serde(default = "first_protocol")]
-    pub(crate) protocol: u32,
     /// The files of the present configuration; later ones override earlier ones.
     pub(crate) config_files: Vec<ConfigFile>,
     /// The configuration that `provision adopt` derives, if an etcd has the data or the ports of the host's member.
     pub(crate) etcd_config: Option<String>,
-    /// The data directory of that etcd. A release that reports it also has `adopt --data-dir`.
-    #[serde(default)]
+    /// The data directory of that etcd.
     pub(crate) etcd_data_dir: Option<String>,
     /// On a host without a member: an etcd with other data and ports, or why it cannot be adopted. It matters only to
     /// `--import` and `--adopt`.
-    #[serde(default)]
     pub(crate) other_etcd: Option<Result<OtherEtcd, String>>,
     /// What the operator should know before that etcd is adopted.
-    #[serde(default)]
     pub(crate) adoption_notes: Vec<String>,
     /// Whether `provision adopt` was interrupted.
     pub(crate) is_adopting: bool,
@@ -48,14 +39,12 @@ pub(crate) struct HostState {
     pub(crate) name: Option<String>,
     /// Whether there is data, or a data disk that is not mounted yet.
     pub(crate) has_data: bool,
-    /// On a host without data: the newest backup of the intended cluster on its own disks. Absent up to 0.3.0.
-    #[serde(default)]
+    /// On a host without data: the newest backup of the intended cluster on its own disks.
     pub(crate) earlier_data: Option<String>,
     pub(crate) record: Option<ClusterRecord>,
     /// The version of the server's process, if it runs.
     pub(crate) running_version: Option<String>,
     /// The version that the server would start with, if it has data and does not run.
-    #[serde(default)]
     pub(crate) stopped_version: Option<String>,
     /// Whether the process is of another binary than the installed one, or on trial.
     pub(crate) is_binary_stale: bool,
@@ -65,29 +54,22 @@ pub(crate) struct HostState {
     pub(crate) members: Vec<ClusterMember>,
     pub(crate) pki: PkiInventory,
     /// Why the server would reject the intended configuration.
-    #[serde(default)]
     pub(crate) rejection: Option<String>,
-    /// The users and roles, or why they are unknown; absent without a quorum, and from earlier releases.
-    #[serde(default)]
-    pub(crate) access: Option<Result<AccessState, ReportedError>>,
+    /// The users and roles, or why they are unknown; absent without a quorum.
+    pub(crate) access: Option<Result<AccessState, String>>,
     /// The common names with which clients have lately connected to the member.
-    #[serde(default)]
     pub(crate) connecting: Vec<String>,
-    /// The certificates with which they have connected; empty if the host or its server is of an earlier release.
-    #[serde(default)]
+    /// The certificates with which they have connected.
     pub(crate) clients: Vec<SeenClient>,
     /// The message with which the server has stopped because of damaged data.
-    #[serde(default)]
     pub(crate) damage: Option<String>,
     /// Why the host runs its previous kernel, if it does.
-    #[serde(default)]
     pub(crate) kernel_problem: Option<String>,
-    /// Absent before 0.3.0; `HostState::observation` covers those hosts too.
-    #[serde(default, deserialize_with = "Observation::if_understood")]
-    pub(crate) observation: Option<Observation>,
+    /// The input of the diagnosis.
+    pub(crate) observation: Observation,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SeenClient {
     pub(crate) name: String,
     pub(crate) address: Option<IpAddr>,
@@ -97,15 +79,14 @@ pub(crate) struct SeenClient {
     pub(crate) is_connected: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ConfigFile {
     pub(crate) path: String,
     pub(crate) text: String,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ClusterMember {
-    #[schemars(with = "String")]
     pub(crate) id: MemberId,
     /// Empty for an added member that has not started.
     pub(crate) name: String,
@@ -116,10 +97,6 @@ pub(crate) struct ClusterMember {
     /// Whether the member counts towards the quorum.
     pub(crate) is_serving: bool,
     pub(crate) is_out_of_space: bool,
-}
-
-fn first_protocol() -> u32 {
-    1
 }
 
 impl HostState {
@@ -142,33 +119,7 @@ impl HostState {
         let confirmed = observation.member.iter().flat_map(|_| &observation.local.members);
         self.members = confirmed.map(with_health).collect();
         self.member.clone_from(&observation.member);
-        self.observation = Some(observation);
-    }
-
-    /// The input of the diagnosis.
-    pub(crate) fn observation(&self) -> Observation {
-        if let Some(observation) = &self.observation {
-            return observation.clone();
-        }
-
-        let condition = match &self.damage {
-            _ if self.member.is_some() => Condition::Serving,
-            _ if !self.has_data => Condition::Empty,
-            Some(damage) => Condition::Damaged(damage.clone()),
-            None if self.running_version.is_some() => Condition::NoLeader,
-            None => Condition::Stopped,
-        };
-        let voters = self.members.iter().filter(|member| !member.is_learner);
-        let is_full = ClusterMember::any_out_of_space(&self.members);
-        Observation {
-            condition,
-            has_served: self.stage() == Some(Stage::Member),
-            cluster: self.cluster_id(),
-            member: self.member.clone(),
-            voters: voters.map(ClusterMember::label).collect(),
-            refusals: Vec::from_iter(is_full.then_some(WriteRefusal::NoSpace)),
-            ..Observation::default()
-        }
+        self.observation = observation;
     }
 
     pub(crate) fn stage(&self) -> Option<Stage> {
@@ -220,27 +171,12 @@ impl ClusterMember {
     }
 }
 
-/// An error on a host. Released versions send only its text.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(transparent)]
-pub(crate) struct ReportedError {
-    pub(crate) message: String,
-}
-
-impl<F: Failure> From<F> for ReportedError {
-    fn from(failure: F) -> ReportedError {
-        ReportedError {
-            message: failure.with_advice(),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnosis::Peer;
     use crate::diagnosis::observation::Response;
     use crate::diagnosis::tests::{healthy_host, response_of};
+    use crate::diagnosis::{Condition, Peer};
 
     /// The host has the member 1. Returns whether the member 2 serves, and is out of space, if `change` is applied to the
     /// response at its address.

@@ -17,19 +17,16 @@ use std::sync::Arc;
 use self::secret_files::SecretFiles;
 use super::applied_settings::StoredSettings;
 use super::context::Context;
-use super::earlier_releases::{self, Release};
 use super::plan::securing::{self, Round};
+use super::requests::{HasLocalBackups, Inspect, Plan};
 use crate::client::parallel_map;
 use crate::cluster_file::HostEntry;
 use crate::cluster_file::history::{self, History};
 use crate::cluster_file::listeners;
 use crate::command::{CommandError, Hint, rerun};
-use crate::config::ByteSize;
 use crate::config::Spec;
 use crate::exit_code::Exit;
-use crate::maintenance::hard_quota;
-use crate::remote::{Progress, Remote, Request, Script};
-use crate::setup::results::HostPlan;
+use crate::remote::{Progress, Remote, Script};
 use crate::setup::warning::PlanWarning;
 use crate::version;
 
@@ -43,8 +40,6 @@ pub(crate) struct Host {
     pub(crate) changes: Vec<SettingChange>,
     /// Whether `deploy` did not write the present `provision.toml`.
     pub(crate) has_manual_config: bool,
-    /// Whether the host goes back to a release that cannot read its present settings.
-    pub(crate) has_unreadable_settings: bool,
     /// Whether the file names a package for this host, and whether another one is installed.
     pub(crate) has_package: bool,
     pub(crate) needs_install: bool,
@@ -68,12 +63,10 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    /// Whether a check leaves the disk alone: the member runs, and its `provision` has the flag for that.
+    /// Whether a check leaves the disk alone: the member runs.
     pub(crate) fn checks_only_settings(&self) -> bool {
         // A required check of the disk's speed probes the disk, which members must do one after the other.
-        self.state.member.is_some()
-            && Release::of(self).has_settings_only_check()
-            && !self.spec().requires_disk_probes()
+        self.state.member.is_some() && !self.spec().requires_disk_probes()
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -101,8 +94,7 @@ impl Host {
 
     /// Asks the host for its local backups. If it cannot list them, it may have some.
     pub(crate) fn has_backups(&self) -> bool {
-        let listed = self.remote.send(Request::ListLocalBackups);
-        !listed.is_ok_and(|outcome| outcome.lists_no_backup())
+        self.remote.send(&HasLocalBackups).unwrap_or(true)
     }
 
     pub(crate) fn runs_etcd(&self) -> bool {
@@ -132,7 +124,6 @@ pub(crate) fn observe(context: &Context<'_>) -> Result<Vec<Host>, CommandError> 
         Ok(host)
     })?;
 
-    check_return_to_hard_quota(context, &hosts)?;
     secret_files::find_on_other_hosts(&mut hosts)?;
     if context.options.needs_local_files() {
         let unavailable = hosts.iter().flat_map(|host| &host.secrets.unavailable);
@@ -143,10 +134,7 @@ pub(crate) fn observe(context: &Context<'_>) -> Result<Vec<Host>, CommandError> 
 
 /// Only the host's own report, without the comparison with the file.
 pub(crate) fn inspect(remote: &Remote, progress: Progress<'_>) -> Result<HostState, CommandError> {
-    remote
-        .send_with_progress(Request::Inspect, progress)?
-        .success()?
-        .result()
+    remote.send_until_unlocked(&Inspect, progress).result
 }
 
 fn refuse_downgrade(host: &Host) -> Result<(), CommandError> {
@@ -169,31 +157,6 @@ fn refuse_downgrade(host: &Host) -> Result<(), CommandError> {
     }
 }
 
-/// The older package brings its own `provision upgrade`, which does not know the reserve.
-fn check_return_to_hard_quota(context: &Context<'_>, hosts: &[Host]) -> Result<(), CommandError> {
-    let mut notice = None;
-    for host in hosts.iter().filter(|host| host.spec().space.quota_guard) {
-        let (Some(package), Some(present)) = (host.remote.machine().package, &host.state.running_version) else {
-            continue;
-        };
-        if hard_quota::loses_reserve(present, &package.version) {
-            let product = format!("version {}", package.version);
-            let size = host.state.member.as_ref().map_or(0, |member| member.database_bytes);
-            // The older server starts before the file's settings are applied.
-            let present_quota = host.present.iter().map(|spec| spec.quota);
-            let quota = present_quota.fold(host.spec().quota, ByteSize::min);
-            if let Some(why) = hard_quota::refusal(&product, quota, ByteSize::from_bytes(size)) {
-                return Err(host.remote.error(Exit::RefusedForSafety, &why));
-            }
-            notice = Some(hard_quota::notice(&product, quota));
-        }
-    }
-    if let Some(notice) = notice {
-        context.output.progress(&format!("Note: {notice}"));
-    }
-    Ok(())
-}
-
 fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, CommandError> {
     let entry = &remote.entry;
     if let Some(error) = entry.image_error.as_ref().filter(|_| !entry.keeps_settings) {
@@ -207,8 +170,7 @@ fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, Co
     }
     remote.stage_package(progress)?;
 
-    // The host's release is known only from its report.
-    remote.stage_config(&earlier_releases::readable_settings(&entry.settings).to_config())?;
+    remote.use_settings(entry.config_text());
     let state = inspect(remote, progress)?;
     let machine = remote.machine();
     let unchanged = Host {
@@ -216,7 +178,6 @@ fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, Co
         present: entry.settings.spec().ok(),
         changes: Vec::new(),
         has_manual_config: false,
-        has_unreadable_settings: false,
         has_package: machine.package.is_some(),
         needs_install: machine.needs_install,
         is_package_held: machine.is_package_held,
@@ -233,9 +194,6 @@ fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, Co
         conflicts: Vec::new(),
         state,
     };
-    if Release::of(&unchanged).has_closed_defaults() {
-        remote.stage_config(&entry.config_text())?;
-    }
     if entry.keeps_settings {
         return Ok(unchanged);
     }
@@ -251,8 +209,6 @@ fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, Co
         present: present.spec(),
         changes: present.changes(&entry.settings),
         has_manual_config: present.is_manual,
-        has_unreadable_settings: !Release::of(&unchanged).has_closed_defaults()
-            && earlier_releases::has_unreadable_key(&stored.applied),
         ..unchanged
     };
     request_plan(&mut host, progress)?;
@@ -260,17 +216,9 @@ fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, Co
     Ok(host)
 }
 
-/// Asks the host what its staged configuration would change.
+/// Asks the host what its new configuration would change.
 fn request_plan(host: &mut Host, progress: Progress<'_>) -> Result<(), CommandError> {
-    let outcome = host
-        .remote
-        .send_with_progress(Request::Plan, progress)?
-        .success_or(Exit::ChangesPending)?;
-    let (plan, plan_warnings): (HostPlan, _) = if Release::of(host).has_typed_plan() {
-        (outcome.result()?, outcome.events_with("topic")?)
-    } else {
-        earlier_releases::plan::read(&outcome)?
-    };
+    let (plan, plan_warnings) = host.remote.send_until_unlocked(&Plan, progress).result?;
 
     let conflicts = plan.effects.conflicts.into_iter();
     let (drifted, conflicts): (Vec<_>, Vec<_>) = conflicts.partition(|conflict| conflict.can_be_overwritten);
@@ -290,15 +238,12 @@ pub(crate) fn enter_round(context: &Context<'_>, hosts: &mut [Host]) -> Result<(
     let has_plain_clients = securing::has_plain_clients(hosts);
     let table = context.output.progress_table("inspect");
 
-    // The planner refuses the hosts of an earlier release.
-    let in_first_round = hosts
-        .iter_mut()
-        .filter(|host| host.round == Some(Round::First) && Release::of(host).has_closed_defaults());
+    let in_first_round = hosts.iter_mut().filter(|host| host.round == Some(Round::First));
     let results = parallel_map(Vec::from_iter(in_first_round), |host| {
         let remote = host.remote.clone();
         let row = table.row(remote.name());
         let settings = listeners::transitional(&host.entry().settings, has_plain_clients);
-        remote.stage_config(&settings.to_config())?;
+        remote.use_settings(settings.to_config());
         request_plan(host, &|text| row.show(text))?;
         host.needs_apply |= host.is_apply_unfinished;
         Ok::<_, CommandError>(())

@@ -116,7 +116,7 @@ fn present_access(hosts: &[Host]) -> (AccessState, Option<String>) {
     let reports = hosts.iter().filter_map(|host| host.state.access.clone());
     match reports.reduce(Result::or).transpose() {
         Ok(state) => (state.unwrap_or_default(), None),
-        Err(error) => (AccessState::default(), Some(error.message)),
+        Err(error) => (AccessState::default(), Some(error)),
     }
 }
 

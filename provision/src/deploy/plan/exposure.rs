@@ -8,7 +8,6 @@ use crate::command::guard::Consent;
 use crate::command::{CommandError, Hint};
 use crate::config::exposure::{self, ExistingStore, Wanted};
 use crate::config::{ClientEntry, HttpUrl, Spec};
-use crate::deploy::earlier_releases::Release;
 use crate::deploy::observe::Host;
 
 pub(super) fn guard(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
@@ -17,7 +16,6 @@ pub(super) fn guard(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
         refuse_unchosen(plan, hosts, intent);
     }
     if hosts.iter().all(|host| !host.entry().keeps_settings) {
-        refuse_users_on_earlier_release(plan, hosts, intent);
         guard_plain_clients(plan, hosts);
     }
 }
@@ -43,24 +41,6 @@ fn refuse_unchosen(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
     if let Err(refusal) = hosts.iter().try_for_each(check) {
         plan.refuse_cluster(&refusal.cause().to_string());
         plan.hints.extend_from_slice(refusal.hints());
-    }
-}
-
-fn refuse_users_on_earlier_release(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
-    if !intent.clients.is_empty() || has_users(hosts) {
-        return;
-    }
-
-    // Without a quorum the users are unknown, and this must not keep the members from starting.
-    let is_known =
-        hosts.iter().any(|host| host.state.access.is_some()) || hosts.iter().all(|host| !host.state.has_data);
-    let cannot_enable = |host: &&Host| host.spec().requires_users() && !Release::of(host).has_closed_defaults();
-    if is_known && let Some(host) = hosts.iter().find(cannot_enable) {
-        plan.refuse(host, "its release enables authentication only for [[clients]]");
-        plan.advise(Hint::text(
-            "name a package of 0.6.0 or later in deploy.packages, or your applications in [[clients]]",
-        ));
-        plan.advise(Hint::text("to do without users, set tls.require_users = false"));
     }
 }
 

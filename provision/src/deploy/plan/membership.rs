@@ -279,7 +279,7 @@ impl<'a> Planner<'a, '_> {
             self.plan.notes.push(note);
         }
 
-        // An earlier release may be unable to read the settings that secure its member.
+        // The server of an earlier release cannot serve TLS and plain connections on one port.
         let gains_tls =
             |host: &&Host| host.spec().tls.is_on() && host.present.as_ref().is_some_and(|spec| !spec.tls.is_on());
         let is_being_secured = securing::is_under_way(hosts) || serving.iter().any(gains_tls);
@@ -386,10 +386,6 @@ impl<'a> Planner<'a, '_> {
     fn roll(&mut self, members: &[&'a Host], is_full: bool) {
         for &host in members {
             if needs_upgrade(host) && !is_full {
-                // The package's own `provision` tries its server, with the settings that the host has.
-                if host.has_unreadable_settings {
-                    self.plan.together(Action::Apply { now: false }, &[host]);
-                }
                 self.plan.together(Action::Upgrade, &[host]);
             }
 

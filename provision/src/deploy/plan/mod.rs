@@ -167,6 +167,10 @@ pub(crate) fn before_recovery<'a>(hosts: &'a [Host], intent: &Intent) -> Result<
     let mut plan = checked(hosts, intent);
     membership::refuse_etcd(&mut plan, hosts);
 
+    // The new cluster starts with this release's units, which need its binaries. No server restarts for them.
+    let outdated = select(hosts, |host| host.needs_install && host.present.is_some());
+    plan.together(Action::Install, &outdated);
+
     let lacking = select(hosts, |host| {
         host.has_usable_data() && (certificates::has_lost_certificates(host) || has_moved(host, hosts))
     });
@@ -206,10 +210,7 @@ fn running_cluster(hosts: &[Host]) -> Option<&[ClusterMember]> {
 fn has_moved(host: &Host, hosts: &[Host]) -> bool {
     let address = |host: &Host| (host.name().to_owned(), host.entry().address.clone());
     let addresses = hosts.iter().map(address).collect();
-    host.state
-        .observation()
-        .former_address(host.name(), &addresses)
-        .is_some()
+    host.state.observation.former_address(host.name(), &addresses).is_some()
 }
 
 fn select<'a>(hosts: impl IntoIterator<Item = &'a Host>, keep: impl Fn(&Host) -> bool) -> Vec<&'a Host> {

@@ -7,7 +7,7 @@ use crate::deploy::observe::Host;
 pub(super) fn guard(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
     let mut losses = Vec::new();
     for host in hosts {
-        let (own_losses, notes) = host.state.observation().obstacles.disk_losses(host.name());
+        let (own_losses, notes) = host.state.observation.obstacles.disk_losses(host.name());
         losses.extend(own_losses);
         plan.notes.extend(notes);
     }

@@ -16,7 +16,6 @@ use super::{
 use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, Hint};
 use crate::config::{LeafRole, TlsMode};
-use crate::deploy::earlier_releases;
 use crate::deploy::observe::{Host, SeenClient};
 use crate::pki::{Rotation, RotationPhase, common_name};
 
@@ -260,11 +259,6 @@ fn clients_of_old_ca<'a>(hosts: &'a [Host], new: &str) -> BTreeMap<&'a str, BTre
                 .or_default()
                 .extend(client.address.map(|ip| ip.to_string()));
         }
-    }
-
-    let with_unknown_ca = earlier_releases::clients_with_unknown_ca(hosts).filter(|name| !shared.contains(name));
-    for name in with_unknown_ca {
-        clients.entry(name).or_default();
     }
     clients
 }

@@ -15,7 +15,6 @@ use std::fmt;
 use super::{Intent, Plan, leader_last, running_cluster, select};
 use crate::command::Hint;
 use crate::config::{HttpUrl, Spec};
-use crate::deploy::earlier_releases::Release;
 use crate::deploy::observe::{ClusterMember, Host};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,10 +104,6 @@ pub(super) fn check(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
             "securing the cluster needs all hosts, because a member without certificates would be cut off; missing: {}",
             left_out.join(", ")
         ));
-    }
-    for host in select(hosts, |host| !Release::of(host).has_closed_defaults()) {
-        plan.refuse(host, "its release cannot get TLS while the cluster serves");
-        plan.advise(Hint::text("name a package of 0.6.0 or later in deploy.packages"));
     }
 }
 

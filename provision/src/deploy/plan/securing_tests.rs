@@ -329,10 +329,6 @@ fn members_are_upgraded_before_they_are_secured() {
     alone[0].present = Some(file(OPEN, &["a"]).hosts.remove(0).spec);
     alone[0].needs_install = true;
     assert_eq!(outcome(&alone, &consenting()), "Upgrade(a)");
-
-    let mut hosts = World::new().observe();
-    hosts[1].state.protocol = 6;
-    assert!(outcome(&hosts, &consenting()).contains("b: its release cannot get TLS"));
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::deploy::observe::secret_files::SecretFiles;
 use crate::deploy::observe::{HostState, NewestBackup, SeenClient};
 use crate::diagnosis::MemberState;
 use crate::pki::{PkiInventory, RecordedCa};
-use crate::remote::{ControlDir, PROTOCOL, Remote, Session};
+use crate::remote::{Remote, Session};
 
 const CA: &str = "ca";
 
@@ -27,20 +27,12 @@ fn file(names: &str) -> ClusterFile {
 
 /// Planning never opens the connection.
 pub(super) fn remote(entry: &HostEntry) -> Arc<Remote> {
-    let session = Session {
-        control: ControlDir::create(None).expect("a directory"),
-        lock_timeout: None,
-        time_limit: Duration::ZERO,
-        staging_dir: String::new(),
-    };
+    let session = Session::new(None, None, Duration::ZERO).expect("a directory");
     Arc::new(Remote::new(entry.clone(), &Arc::new(session)))
 }
 
 pub(super) fn fresh(remote: Arc<Remote>) -> Host {
-    let mut state = HostState {
-        protocol: PROTOCOL,
-        ..HostState::default()
-    };
+    let mut state = HostState::default();
     state.pki.is_incomplete = true;
     Host {
         remote,
@@ -48,7 +40,6 @@ pub(super) fn fresh(remote: Arc<Remote>) -> Host {
         present: None,
         changes: Vec::new(),
         has_manual_config: false,
-        has_unreadable_settings: false,
         has_package: true,
         needs_install: true,
         is_package_held: false,
@@ -96,7 +87,6 @@ pub(super) fn cluster(file: &ClusterFile, members: &str, empty: &str) -> Vec<Hos
             peer: member.peer_urls[0].clone(),
         };
         let mut state = HostState {
-            protocol: PROTOCOL,
             name: Some(name.clone()),
             has_data: true,
             record: Some(ClusterRecord {
@@ -888,4 +878,20 @@ fn plan_names_the_settings_in_which_the_images_of_hosts_differ() {
     };
     assert!(quota.contains("1GiB on b (from its image), 2GiB on c"), "{quota}");
     assert!(schedule.contains("\"Sat 02:00\" on b, the default on c"), "{schedule}");
+}
+
+#[test]
+fn recovery_installs_the_package_of_a_survivor_before_it_starts_a_cluster() {
+    let mut hosts = cluster(&file("abc"), "abc", "c");
+    assert_eq!(before_recovery(&hosts, &Intent::default()).expect("a plan").steps, []);
+
+    hosts[0].needs_install = true;
+    let install = Step {
+        action: Action::Install,
+        hosts: vec![&hosts[0]],
+    };
+    assert_eq!(
+        before_recovery(&hosts, &Intent::default()).expect("a plan").steps,
+        [install]
+    );
 }

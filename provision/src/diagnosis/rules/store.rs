@@ -165,9 +165,10 @@ impl Situation {
                 CloneSign::IsClone => {
                     let cause = format!("{} is a clone of a machine that has kept running", member.name);
                     let effect = "it archives no changes, and only their names restore its backups";
-                    let remedy = Remedy::run(self.with_file(shell_command!["provision", "recover-quorum"]))
-                        .after("run systemctl stop holdfast")
-                        .note("to make it a store of its own, with the data that it has");
+                    let remedy =
+                        Remedy::run(self.with_file(shell_command!["provision", "recover", "--force-new-cluster"]))
+                            .after("run systemctl stop holdfast")
+                            .note("to make it a store of its own, with the data that it has");
                     Finding::about(&[member], State::Cloned, &cause, effect, remedy)
                 }
                 CloneSign::HasClone(backup) => notice(format!("a clone of {} has made a backup", member.name), backup),

@@ -1,6 +1,5 @@
-//! Operations on whole directories: copy, change of owner, exchange.
+//! Operations on whole directories: change of owner, exchange, size.
 
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -13,34 +12,6 @@ use crate::host::{HostError, file_error, sync_parent};
 
 /// The recursion limit, which exceeds the depth of any member's data directory.
 const DEPTH_MAX: usize = 16;
-
-/// Copies a directory with all its files, and syncs them. The copy is owned by this process's user and its directories
-/// get the default mode, so a restore must set the owner and modes again.
-///
-/// # Errors
-/// When a file cannot be read or written; `to` is then incomplete.
-pub(crate) fn copy_tree(from: &Path, to: &Path) -> Result<(), HostError> {
-    copy_recursive(from, to, DEPTH_MAX)?;
-    sync_parent(to)
-}
-
-fn copy_recursive(from: &Path, to: &Path, depth: usize) -> Result<(), HostError> {
-    std::fs::create_dir(to).map_err(file_error("create", to.display()))?;
-    for path in entries(from, depth)? {
-        let target = to.join(path.file_name().unwrap_or_default());
-        let kind = std::fs::symlink_metadata(&path).map_err(file_error("access", path.display()))?;
-        if kind.is_dir() {
-            copy_recursive(&path, &target, depth - 1)?;
-        } else if kind.is_file() {
-            std::fs::copy(&path, &target)
-                .and_then(|_| File::open(&target)?.sync_all())
-                .map_err(file_error("copy to", target.display()))?;
-        }
-    }
-    File::open(to)
-        .and_then(|dir| dir.sync_all())
-        .map_err(file_error("sync the directory", to.display()))
-}
 
 /// Changes the owner of a directory and its contents to the owner of `like`.
 pub(crate) fn chown_like(path: &Path, like: &Path) -> Result<(), HostError> {
@@ -173,13 +144,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copied_dir_is_swapped_with_target_or_renamed_if_target_is_missing() {
+    fn dir_is_swapped_with_target_or_renamed_if_target_is_missing() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let at = |name: &str| dir.path().join(name);
         std::fs::create_dir_all(at("old/snap")).expect("directory");
         std::fs::write(at("old/snap/db"), "old").expect("file");
-        copy_tree(&at("old"), &at("new")).expect("copied");
-        assert_eq!(tree_bytes(&at("new")).expect("size"), 3);
+        std::fs::create_dir_all(at("new/snap")).expect("directory");
+        assert_eq!(tree_bytes(&at("old")).expect("size"), 3);
         std::fs::write(at("new/snap/db"), "newer").expect("file");
         let read = |name: &str| std::fs::read_to_string(at(name)).expect("file");
 

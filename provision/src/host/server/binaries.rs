@@ -64,6 +64,12 @@ fn set_selinux_label(program: &Path) -> Result<(), HostError> {
 }
 
 impl ServerBinary {
+    /// The server beside this program, which may be that of a staged package.
+    pub(crate) fn path_in_this_package() -> Result<PathBuf, HostError> {
+        let program = std::env::current_exe().map_err(file_error("find", "this program"))?;
+        Ok(program.with_file_name("holdfast"))
+    }
+
     /// Reads the binary at `path`, which must run on this host.
     ///
     /// # Errors

@@ -425,13 +425,10 @@ pub(super) fn journal_tail(name: &str) -> String {
         .unwrap_or_default()
 }
 
-/// Makes a command work with the applied settings. Releases from 0.3.0 on know it.
-pub(crate) const APPLIED_VARIABLE: &str = "PROVISION_SCHEDULED";
-
 /// Whether one of our units has started this command. They say so in a variable, because an earlier release, which may
 /// be installed again, would refuse an unknown flag.
 pub(crate) fn is_run_by_unit() -> bool {
-    std::env::var_os(APPLIED_VARIABLE).is_some()
+    std::env::var_os("PROVISION_SCHEDULED").is_some()
 }
 
 #[cfg(test)]

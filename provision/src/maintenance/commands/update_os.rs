@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -17,7 +17,7 @@ use crate::host::file_error;
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
 use crate::host::os_update::apt::{self, Update};
 use crate::host::os_update::{OsUpdateError, kernel_fallback, reboot_reason, window};
-use crate::invocation::arguments::{ClusterArgument, ClusterCall, GlobalArguments};
+use crate::invocation::arguments::{ClusterArgument, GlobalArguments};
 use crate::invocation::prepare::{WhenMissing, configuration, lock_host};
 use crate::maintenance::rolling::reboot::{self, Reboot};
 use crate::maintenance::rolling::turn::wait_for_turn;
@@ -45,16 +45,19 @@ pub(crate) struct UpdateOsArguments {
     #[arg(long, value_name = "LEASE", conflicts_with_all = ["plan", "cluster"], hide = true)]
     unlock: Option<i64>,
     #[command(flatten)]
-    all_hosts: ClusterArgument,
+    pub(crate) all_hosts: ClusterArgument,
 }
 
 impl UpdateOsArguments {
-    pub(crate) fn cluster_call(&self) -> Option<ClusterCall<'_>> {
-        let reboot = self.reboot.to_possible_value().expect("no value is hidden");
-        let wait = self.wait.to_string();
-        let mut line = vec![PHASE, "--wait", &wait, "--reboot", reboot.get_name()];
-        line.extend(self.plan.then_some("--plan"));
-        self.all_hosts.call(&line)
+    pub(crate) fn new(plan: bool, wait: TimeSpan, reboot: RebootPolicy) -> UpdateOsArguments {
+        UpdateOsArguments {
+            plan,
+            wait,
+            reboot,
+            in_window: false,
+            unlock: None,
+            all_hosts: ClusterArgument::default(),
+        }
     }
 }
 

@@ -37,35 +37,35 @@ const PHASE: &str = "upgrade";
 /// The key prefix under which failed versions are recorded by hash, so that hosts whose turn comes later skip them.
 const FAILED_PREFIX: &str = "/provision/upgrade/failed/";
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct UpgradeArguments {
     /// The new binary; defaults to the one that the package or the image installed in /usr/bin
     #[arg(value_name = "FILE")]
-    program: Option<PathBuf>,
+    pub(crate) program: Option<PathBuf>,
     /// Go back to the server from before the last upgrade, also if a package and a restart have made that upgrade
     #[arg(long, conflicts_with = "program")]
-    back: bool,
+    pub(crate) back: bool,
     /// Wait for this host's turn; run the command on every host, in parallel if you like
     #[arg(long)]
-    rolling: bool,
+    pub(crate) rolling: bool,
     /// With --rolling: how long to wait
     #[arg(long, value_name = "TIME", default_value = "1h")]
-    wait: TimeSpan,
+    pub(crate) wait: TimeSpan,
     /// How long the new version may take to become healthy before it is rolled back
     #[arg(long, value_name = "TIME", default_value = "10m")]
-    trial: TimeSpan,
+    pub(crate) trial: TimeSpan,
     /// Print the plan and what prevents it now, and change nothing
     #[arg(long, visible_alias = "dry-run")]
-    plan: bool,
+    pub(crate) plan: bool,
     /// Try a version again that was rolled back on a member before
     #[arg(long)]
-    again: bool,
+    pub(crate) again: bool,
     /// Allow a version that is older than the running one
     #[arg(long)]
-    downgrade: bool,
+    pub(crate) downgrade: bool,
     /// Skip the backup
     #[arg(long)]
-    no_backup: bool,
+    pub(crate) no_backup: bool,
 }
 
 /// The running server was replaced with another version.

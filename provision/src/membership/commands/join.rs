@@ -28,12 +28,12 @@ pub(crate) struct JoinArguments {
 #[derive(Debug, Args)]
 pub(crate) struct ReplaceArguments {
     /// The name of the lost member
-    name: String,
+    pub(crate) name: String,
     #[command(flatten)]
-    membership: MembershipArguments,
+    pub(crate) membership: MembershipArguments,
     /// Do not ask for confirmation
     #[arg(long)]
-    yes: bool,
+    pub(crate) yes: bool,
 }
 
 pub(crate) fn run_join(

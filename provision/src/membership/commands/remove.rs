@@ -27,12 +27,12 @@ const PHASE: &str = "remove";
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArguments {
     /// The member's name, or its id
-    name: String,
+    pub(crate) name: String,
     #[command(flatten)]
-    membership: MembershipArguments,
+    pub(crate) membership: MembershipArguments,
     /// Do not ask for confirmation
     #[arg(long)]
-    yes: bool,
+    pub(crate) yes: bool,
 }
 
 pub(crate) fn run(

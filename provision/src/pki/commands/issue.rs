@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use serde::{Deserialize, Serialize};
 
 use super::common::show_issued;
 use crate::clock;
@@ -31,9 +32,6 @@ pub(crate) struct IssueArguments {
     /// Have a host in this file sign over ssh, and write the directory on this machine
     #[arg(long, value_name = "FILE")]
     pub(crate) cluster: Option<PathBuf>,
-    /// Use the new CA of a rotation in progress
-    #[arg(long, hide = true)]
-    next_ca: bool,
     /// Names and addresses under which clients and members reach the host
     #[arg(value_name = "NAME")]
     names: Vec<String>,
@@ -46,22 +44,10 @@ impl IssueArguments {
             roles => roles.to_vec(),
         }
     }
-
-    /// The same request for the command on the CA's host, without `--out`.
-    pub(crate) fn for_signer(&self) -> Vec<String> {
-        self.roles()
-            .iter()
-            .map(|role| format!("--role={role}"))
-            .chain(self.common_name.iter().map(|name| format!("--common-name={name}")))
-            .chain(self.validity.map(|validity| format!("--validity={validity}")))
-            .chain(self.next_ca.then(|| "--next-ca".to_owned()))
-            .chain(["--".to_owned()])
-            .chain(self.names.iter().cloned())
-            .collect()
-    }
 }
 
 /// New certificates, in PEM.
+#[derive(Serialize, Deserialize)]
 pub(crate) struct Signed {
     /// The trusted CAs.
     pub(crate) bundle: String,
@@ -71,17 +57,22 @@ pub(crate) struct Signed {
 
 pub(super) fn run(spec: &Spec, arguments: &IssueArguments, output: &Output) -> Result<Exit, CommandError> {
     issue(spec, arguments, FileOwner::current_user(), output, |requests| {
-        let own = CertDir::for_host(&spec.tls);
-        let authority = own.authority_named(if arguments.next_ca { "next" } else { "ca" })?;
-        own.trust()?.ok_or_else(|| PkiError::NoAuthority(own.bundle_path()))?;
-        let bundle = std::fs::read_to_string(own.bundle_path())
-            .map_err(crate::host::file_error("read", own.bundle_path().display()))?;
-        let pairs = requests
-            .iter()
-            .map(|request| authority.issue(request, clock::unix_seconds()))
-            .collect::<Result<_, _>>()?;
-        Ok(Signed { bundle, pairs })
+        sign(spec, requests, false)
     })
+}
+
+/// Signs with this host's CA, or with the new one of a rotation.
+pub(crate) fn sign(spec: &Spec, requests: &[CertificateSpec], uses_next_ca: bool) -> Result<Signed, CommandError> {
+    let own = CertDir::for_host(&spec.tls);
+    let authority = own.authority_named(if uses_next_ca { "next" } else { "ca" })?;
+    own.trust()?.ok_or_else(|| PkiError::NoAuthority(own.bundle_path()))?;
+    let bundle = std::fs::read_to_string(own.bundle_path())
+        .map_err(crate::host::file_error("read", own.bundle_path().display()))?;
+    let pairs = requests
+        .iter()
+        .map(|request| authority.issue(request, clock::unix_seconds()))
+        .collect::<Result<_, _>>()?;
+    Ok(Signed { bundle, pairs })
 }
 
 /// Validates the arguments, gets the certificates from `sign`, verifies them, and writes them to `--out`.

@@ -4,7 +4,7 @@ mod common;
 mod init;
 pub(crate) mod issue;
 mod join;
-mod renew;
+pub(crate) mod renew;
 mod renew_client;
 pub(crate) mod rotate;
 mod serve;

@@ -23,11 +23,11 @@ use crate::pki::{self, CertDir, KeyPolicy};
 pub(crate) struct RenewArguments {
     /// Renew all of them, even if not due. This also confirms the time on the clock
     #[arg(long)]
-    all: bool,
+    pub(crate) all: bool,
     /// Renew all of them with new keys, in case the old keys were exposed. A client that is reading its certificate
     /// and key at this moment has to read them again
     #[arg(long)]
-    new_keys: bool,
+    pub(crate) new_keys: bool,
 }
 
 pub(super) fn run(

@@ -23,7 +23,7 @@ use crate::pki::{self, Applications, CertDir, PkiError, Rotation, RotationProgre
 /// How often to check the other members during a rotation.
 const ROTATION_POLL: Duration = Duration::from_secs(2);
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct RotateArguments {
     /// How long to wait for the other members at each step
     #[arg(long, value_name = "TIME", default_value = "1m")]
@@ -40,9 +40,9 @@ pub(crate) struct RotateArguments {
     /// With --cluster: remove this lost member, which is no longer in the file; can be repeated
     #[arg(long, value_name = "NAME", requires = "cluster")]
     pub(crate) remove: Vec<String>,
-    /// Only start a rotation in which all hosts get new keys; --cluster runs this
-    #[arg(long, hide = true, conflicts_with = "cluster")]
-    start_with_new_keys: bool,
+    /// Only start a rotation in which all hosts get new keys, as `--cluster` requests it of one host.
+    #[arg(skip)]
+    pub(crate) start_with_new_keys: bool,
 }
 
 pub(super) fn run(

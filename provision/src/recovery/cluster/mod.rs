@@ -6,12 +6,13 @@ pub(super) mod stored;
 use provision_base::text::list_words;
 
 use self::stored::Wanted;
-use super::decision::{Data, Decision, Stored, Way};
+use super::decision::{Decision, Stored, Way};
 use super::liveness::{ArchiveActivity, Contact, Watch};
 use super::pipeline::{self, Target};
 use super::plan::{Action, Plan, Step};
 use super::request::{Goal, Request};
-use super::results::{PlanDetails, ProbedMembers};
+use super::requests::{Access, ProbeMembers, ReadAhead, ReadData, WatchArchive};
+use super::results::PlanDetails;
 use crate::backup::ahead::Ahead;
 use crate::client::parallel_map;
 use crate::command::guard::Consent;
@@ -19,20 +20,17 @@ use crate::command::{CommandError, rerun};
 use crate::config::{ByteSize, StoragePrefix};
 use crate::deploy::context::Context;
 use crate::deploy::converge::{self, Run, with_next_step};
-use crate::deploy::earlier_releases::{Release, recovery as earlier_releases};
 use crate::deploy::observe::{Host, RecoveryRecord, find_backups};
 use crate::deploy::{confirm, execute, plan as deployment, situation};
 use crate::diagnosis::{Condition, Situation};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
-use crate::remote::{RecoveryStep, Script};
+use crate::remote::Script;
 use crate::survey::{Comparison, Reading, Source, Survey, UnreadKind};
 
 #[derive(PartialEq)]
 pub(super) enum Task {
     Recover,
-    /// `recover-quorum --look`
-    Look,
     /// `description` has the source as the operator has typed it.
     Restore {
         wanted: Wanted,
@@ -44,7 +42,7 @@ impl Task {
     /// The request in a [`RecoveryRecord`]. All releases write the same.
     fn description(&self) -> &str {
         match self {
-            Task::Recover | Task::Look => "recover the quorum",
+            Task::Recover => "recover the quorum",
             Task::Restore { description, .. } => description,
         }
     }
@@ -83,7 +81,7 @@ fn begin_or_resume(
             context.show(StepStatus::Ok, host.name(), "restore", text);
             return converge::converge(context, &mut run);
         }
-        Some((host, _)) if request.goal == Goal::RecoverQuorum && host.state.member.is_some() => {
+        Some((host, _)) if request.goal == Goal::ForceNewCluster && host.state.member.is_some() => {
             request.goal = Goal::Recover;
         }
         _ if request.goal.is_restore() && !context.options.upgrade.may_repeat => {
@@ -100,9 +98,6 @@ fn begin_or_resume(
         run,
         hosts,
     };
-    if *task == Task::Look {
-        return pipeline::look(&mut cluster, request, context.output);
-    }
     pipeline::run(&mut cluster, request, context.output)
 }
 
@@ -138,22 +133,15 @@ impl Cluster<'_> {
     }
 
     fn survey(&self, host: &Host, reading: Reading) -> Result<Survey, CommandError> {
-        let step = match earlier_releases::possible_reading(host, reading) {
-            Reading::Member => RecoveryStep::ReadMember,
-            Reading::Listings => RecoveryStep::ReadListings,
-            Reading::Everything => RecoveryStep::ReadAll,
-        };
-        if !Release::of(host).has(step) {
-            let newest_backup = |origin| {
-                let preview = self.preview(host, &Wanted::Latest)?;
-                Ok(preview.source(self.request.from_cluster.or(Some(origin))))
-            };
-            return earlier_releases::survey(host, reading, |words| self.send_quietly(host, words), newest_backup);
-        }
-
-        let mut words = step.words(self.request.from_cluster);
-        words.extend(self.request.is_plan.then(|| "--read-only".to_owned()));
-        self.send_quietly(host, &words)?.result()
+        host.remote.send(&ReadData {
+            reading,
+            from_cluster: self.request.from_cluster,
+            access: if self.request.is_plan {
+                Access::ReadOnly
+            } else {
+                Access::Full
+            },
+        })
     }
 
     /// The steps of a deployment as one step of the pipeline.
@@ -174,7 +162,7 @@ impl Cluster<'_> {
     /// Tells the planner of deployments which data the decision gives up.
     fn intend(&mut self, decision: &Decision) {
         // A data directory with only the remains of an interrupted restore has no member, but is not empty either.
-        let has_remains = |host: &&Host| host.state.has_data && host.state.observation().condition == Condition::Empty;
+        let has_remains = |host: &&Host| host.state.has_data && host.state.observation.condition == Condition::Empty;
         let with_remains = self.hosts.iter().filter(has_remains).map(|host| host.name().to_owned());
         self.run.intent.replace = decision.given_up.iter().cloned().chain(with_remains).collect();
         if let Way::Start { voters } = decision.way {
@@ -282,47 +270,29 @@ impl Target for Cluster<'_> {
     fn fetch_stored(&mut self, members: &Comparison) -> Result<Stored, CommandError> {
         match self.task {
             Task::Restore { wanted, .. } => self.fetch(wanted, members),
-            Task::Recover | Task::Look => unreachable!("only a restore names its data"),
+            Task::Recover => unreachable!("only a restore names its data"),
         }
     }
 
     fn fetch_ahead(&mut self, host: &str, ahead: &Ahead) -> Result<Source, CommandError> {
-        let mut words = RecoveryStep::ReadAhead.words(Some(ahead.serving));
-        words.push("--read-only".to_owned());
-        self.send(self.host(host), &words).map_err(keeping_refusal)?.result()
+        self.query(host, &ReadAhead(ahead.serving), "reading the data")
+            .map_err(keeping_refusal)
     }
 
     fn probe_members(&self, host: &str, stopping: &[String]) -> Result<Vec<Contact>, CommandError> {
         // A restore replaces the data of all hosts, whatever they do meanwhile.
-        let all: Vec<String> = self.hosts.iter().map(|host| host.name().to_owned()).collect();
-        let (host, stopping) = (
-            self.host(host),
-            if self.request.goal.is_restore() { &all } else { stopping },
-        );
-        if !Release::of(host).has(RecoveryStep::Probe) {
-            if let Some(words) = earlier_releases::probe_words(host, stopping) {
-                self.send(host, &words).map_err(keeping_refusal)?;
-            }
-            return Ok(Vec::new());
-        }
-
-        let mut words = RecoveryStep::Probe.words(None);
-        words.extend(stopping.iter().map(|name| format!("--stopping={name}")));
-        let ProbedMembers(contacts) = self.send(host, &words).map_err(keeping_refusal)?.result()?;
-        Ok(contacts)
+        let stopping = if self.request.goal.is_restore() {
+            self.hosts.iter().map(|host| host.name().to_owned()).collect()
+        } else {
+            stopping.to_vec()
+        };
+        self.query(host, &ProbeMembers { stopping }, "probing the other members")
+            .map_err(keeping_refusal)
     }
 
     fn watch_archive(&self, host: &str, origin: StoragePrefix, watch: Watch) -> Result<ArchiveActivity, CommandError> {
-        let (host, step) = (self.host(host), RecoveryStep::WatchArchive);
-        if !Release::of(host).has(step) {
-            return Ok(ArchiveActivity::default());
-        }
-
-        let mut words = step.words(Some(origin));
-        if watch == Watch::ReadEnd && Release::of(host).reads_end_of_archive() {
-            words.push("--no-wait".to_owned());
-        }
-        self.send(host, &words)?.result()
+        let activity = "waiting to see whether the log archive still grows";
+        self.query(host, &WatchArchive { origin, watch }, activity)
     }
 
     fn quotas(&self) -> Vec<(String, ByteSize)> {
@@ -339,9 +309,6 @@ impl Target for Cluster<'_> {
 
         if decision.way == Way::Rebuild {
             let best = self.host(&decision.newest.host);
-            if let Data::Member = decision.data {
-                earlier_releases::require_rebuild_from_member(best)?;
-            }
             plan.compare_ca(&decision.newest.source, &best.state.pki.trusted);
 
             let setup = deployment::before_recovery(hosts, &intent)?;
@@ -372,14 +339,8 @@ impl Target for Cluster<'_> {
         // `deploy --restore` and `--overwrite-drift` also apply the file.
         confirm::show_settings(context, hosts);
 
-        let can_save = |step: &Step| Release::of(self.host(&step.hosts[0])).has(RecoveryStep::SaveMember);
-        if plan.step_mut(&Action::SaveMember).is_some_and(|step| !can_save(step)) {
-            let note = "a host of an earlier release saves no snapshot, so the keys that are given up stay only in the data that is moved aside";
-            plan.notes.push(note.to_owned());
-        }
         plan.steps.retain(|step| match step.action {
             Action::BackUp => step.hosts.iter().any(|name| self.host(name).spec().backup.enabled),
-            Action::SaveMember => can_save(step),
             _ => true,
         });
 

@@ -2,22 +2,19 @@
 
 use std::time::Duration;
 
-use super::stored::Wanted;
 use super::{Cluster, Task};
 use crate::client::parallel_map;
 use crate::command::rerun::same_command;
 use crate::command::{CommandError, ErrorKind};
-use crate::config::StoragePrefix;
 use crate::deploy::converge::converge_members;
-use crate::deploy::earlier_releases::{Release, recovery as earlier_releases};
 use crate::deploy::observe::{Host, RecoveryRecord};
 use crate::deploy::{execute, plan};
-use crate::exit_code::Exit;
 use crate::output::StepStatus;
 use crate::recovery::decision::{Data, Decision, Way};
 use crate::recovery::plan::{Action, Step};
-use crate::remote::RecoveryStep;
-use crate::remote::{Outcome, Request, Script};
+use crate::recovery::requests::{RebuildData, RecoveryStep};
+use crate::remote::Script;
+use crate::remote::request::{Outcome, Request};
 
 impl Cluster<'_> {
     pub(super) fn execute_step(&mut self, step: &Step, decision: &Decision) -> Result<(), CommandError> {
@@ -32,12 +29,11 @@ impl Cluster<'_> {
                 )?;
             }
             Action::Stop => self.stop_members(&hosts)?,
-            Action::SaveMember => self.run_where_known(&hosts, RecoveryStep::SaveMember, None)?,
-            Action::SaveAhead(ahead) => self.run_where_known(&hosts, RecoveryStep::SaveAhead, Some(ahead.serving))?,
-            Action::CopyData => unreachable!("only the command on a host promises a copy"),
+            Action::SaveMember => self.change(&hosts, &RecoveryStep::SaveMember)?,
+            Action::SaveAhead(ahead) => self.change(&hosts, &RecoveryStep::SaveAhead(ahead.serving))?,
             Action::Rebuild => self.continue_alone(hosts[0], decision)?,
             Action::Assemble => self.assemble(decision)?,
-            Action::DiscardAhead => self.run_where_known(&hosts, RecoveryStep::DiscardAhead, None)?,
+            Action::DiscardAhead => self.change(&hosts, &RecoveryStep::DiscardAhead)?,
             Action::BackUp => {
                 for (position, host) in hosts.iter().enumerate() {
                     // In the bucket, only the second tells two backups of one revision apart.
@@ -52,43 +48,41 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    pub(super) fn send(&self, host: &Host, words: &[String]) -> Result<Outcome, CommandError> {
+    /// Shows `activity` meanwhile. The host's own progress has advice on the next steps, which does not apply here.
+    fn send<R: Request>(&self, host: &Host, request: &R, activity: &str) -> Outcome<R::Response> {
         let table = self.context.output.progress_table(self.request.goal.phase());
         let row = table.row(host.name());
-        row.show(RecoveryStep::progress_text(words));
-        self.send_quietly(host, words)
+        row.show(activity);
+        host.remote.send_until_unlocked(request, &|_| {})
     }
 
-    /// The host's own progress has advice on the next steps, which does not apply here.
-    pub(super) fn send_quietly(&self, host: &Host, words: &[String]) -> Result<Outcome, CommandError> {
-        execute::send_until_unlocked(self.context, &host.remote, Request::Forwarded(words), &|_| {})?
-            .success_or(Exit::ChangesPending)
+    pub(super) fn query<R: Request>(
+        &self,
+        host: &str,
+        request: &R,
+        activity: &str,
+    ) -> Result<R::Response, CommandError> {
+        self.send(self.host(host), request, activity).result
     }
 
-    /// Sends a request that changes the host, and prints what it has done. Its own plan precedes that.
-    fn change(&self, host: &Host, words: &[String]) -> Result<(), CommandError> {
-        self.context.count_change();
-        let mut steps = self.send(host, words)?.steps()?;
-        if let Some(first) = steps.iter().position(|step| step.status == StepStatus::Changed)
-            && steps.iter().any(|step| step.status == StepStatus::Pending)
-        {
-            steps.drain(..first);
-        }
-        for step in steps {
-            self.context
-                .show(step.status, host.name(), self.request.goal.phase(), &step.detail);
+    /// Changes one host after the other, and prints what each has done. Its own plan precedes that.
+    fn change(&self, hosts: &[&Host], request: &RecoveryStep) -> Result<(), CommandError> {
+        for host in hosts {
+            self.context.count_change();
+            let Outcome { mut steps, result } = self.send(host, request, request.progress_text());
+            result?;
+
+            if let Some(first) = steps.iter().position(|step| step.status == StepStatus::Changed)
+                && steps.iter().any(|step| step.status == StepStatus::Pending)
+            {
+                steps.drain(..first);
+            }
+            for step in steps {
+                self.context
+                    .show(step.status, host.name(), self.request.goal.phase(), &step.detail);
+            }
         }
         Ok(())
-    }
-
-    fn run_where_known(
-        &self,
-        hosts: &[&Host],
-        step: RecoveryStep,
-        cluster: Option<StoragePrefix>,
-    ) -> Result<(), CommandError> {
-        let mut knowing = hosts.iter().filter(|host| Release::of(host).has(step));
-        knowing.try_for_each(|host| self.change(host, &step.words(cluster)))
     }
 
     /// Also disables them. The units that stop with a member start again with it.
@@ -96,8 +90,8 @@ impl Cluster<'_> {
         let stop = |host: &&Host| {
             self.context.count_change();
             let was_member = host.state.has_data || host.state.record.is_some();
-            if was_member && host.present.is_some() && Release::of(host).has(RecoveryStep::Stop) {
-                self.send_quietly(host, &RecoveryStep::Stop.words(None))?;
+            if was_member && host.present.is_some() {
+                host.remote.send(&RecoveryStep::Stop)?;
             }
             host.remote.run(&Script::StopMember)
         };
@@ -117,12 +111,11 @@ impl Cluster<'_> {
         let may_run = |host: &&Host| !decision.given_up.iter().any(|name| name == host.name());
         self.stop_members(&Vec::from_iter(self.hosts.iter().filter(may_run)))?;
 
-        self.change(best, &self.rebuild_words(best, decision))
-            .map_err(|error| {
-                error
-                    .with_kind(ErrorKind::PartlyDone)
-                    .and("The members are stopped, and keep their data.")
-            })?;
+        self.change(&[best], &self.rebuild_step(decision)).map_err(|error| {
+            error
+                .with_kind(ErrorKind::PartlyDone)
+                .and("The members are stopped, and keep their data.")
+        })?;
         self.context.output.line(&format!(
             "If this run is interrupted from here on, continue with: {}",
             same_command()
@@ -130,27 +123,21 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    fn rebuild_words(&self, host: &Host, decision: &Decision) -> Vec<String> {
-        let source = &decision.newest.source;
-        let (step, cluster) = match (self.task, &decision.data) {
-            (Task::Restore { wanted, .. }, _) => return self.restore_words(host, wanted, self.confirmation()),
-            (_, Data::Ahead(ahead)) => (RecoveryStep::RestoreAhead, Some(ahead.serving)),
-            (_, Data::Member) => (RecoveryStep::RebuildMember, None),
-            (_, Data::Newest | Data::Stored) => (RecoveryStep::Rebuild, decision.comparison.wanted),
-        };
-        if !Release::of(host).has(step) {
-            let restore_latest = self.restore_words(host, &Wanted::Latest, self.confirmation());
-            return earlier_releases::rebuild_words(source, self.confirmation(), restore_latest);
+    fn rebuild_step(&self, decision: &Decision) -> RecoveryStep {
+        if let Task::Restore { wanted, .. } = self.task {
+            return RecoveryStep::Restore {
+                restore: self.restore_of(wanted),
+                confirmation: self.context.file.name.to_string(),
+            };
         }
-        [
-            step.words(cluster),
-            vec![format!("--revision={}", source.position.revision)],
-        ]
-        .concat()
-    }
-
-    pub(super) fn confirmation(&self) -> String {
-        format!("--confirm={}", self.context.file.name)
+        RecoveryStep::Rebuild {
+            data: match &decision.data {
+                Data::Ahead(ahead) => RebuildData::Ahead(ahead.serving),
+                Data::Member => RebuildData::Member,
+                Data::Newest | Data::Stored => RebuildData::Newest(decision.comparison.wanted),
+            },
+            revision: decision.newest.source.position.revision,
+        }
     }
 
     /// The planner of deployments knows in which order members may start, leave and join.

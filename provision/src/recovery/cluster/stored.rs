@@ -2,16 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
-use super::Cluster;
+use super::{Cluster, keeping_refusal};
 use crate::backup::BackupName;
 use crate::clock;
+use crate::command::CommandError;
 use crate::command::guard::Consent;
-use crate::command::{CommandError, Hint, rerun};
-use crate::deploy::context::STAGING_DIR;
-use crate::deploy::earlier_releases::Release;
-use crate::deploy::observe::Host;
 use crate::recovery::decision::Stored;
-use crate::recovery::host::stored::RestorePreview;
+use crate::recovery::host::selection::SourceArguments;
+use crate::recovery::requests::{PreviewRestore, Restore};
+use crate::remote::STAGING_DIR;
 use crate::survey::{Comparison, Survey};
 
 /// What `--restore` names.
@@ -40,16 +39,6 @@ impl Wanted {
                 })
         }
     }
-
-    /// The argument of `provision restore` on a host.
-    fn argument(&self) -> String {
-        match self {
-            Wanted::Latest => "--at=latest".to_owned(),
-            Wanted::Time(second) => format!("--at=@{second}"),
-            Wanted::Backup(name) => name.clone(),
-            Wanted::File(_) => format!("--file={}", uploaded_snapshot()),
-        }
-    }
 }
 
 fn uploaded_snapshot() -> String {
@@ -57,33 +46,27 @@ fn uploaded_snapshot() -> String {
 }
 
 impl Cluster<'_> {
-    /// The command line that restores `wanted` on `host`. `last` is `--plan`, or the confirmation.
-    pub(super) fn restore_words(&self, host: &Host, wanted: &Wanted, last: String) -> Vec<String> {
-        let mut words = vec!["restore".to_owned(), wanted.argument(), last];
-
-        // Every release knows this spelling of `--from-cluster`.
-        words.extend(self.request.from_cluster.map(|cluster| format!("--cluster={cluster}")));
+    pub(super) fn restore_of(&self, wanted: &Wanted) -> Restore {
+        let mut source = SourceArguments {
+            cluster: self.request.from_cluster,
+            ..SourceArguments::default()
+        };
+        match wanted {
+            Wanted::Latest => source.at = Some("latest".to_owned()),
+            Wanted::Time(second) => source.at = Some(format!("@{second}")),
+            Wanted::Backup(name) => source.name = Some(name.clone()),
+            Wanted::File(_) => source.file = Some(uploaded_snapshot().into()),
+        }
 
         // The host need not look for signs of life from the members that this run stops.
-        if Release::of(host).takes_consents() {
-            words.extend(
-                self.hosts
-                    .iter()
-                    .map(|other| format!("--allow=discard:{}", other.name())),
-            );
-            let discards = self
-                .request
-                .consents
-                .iter()
-                .filter(|consent| matches!(consent, Consent::Discard(_)));
-            words.extend(discards.flat_map(Consent::flag));
-        }
-        words
-    }
-
-    pub(super) fn preview(&self, host: &Host, wanted: &Wanted) -> Result<RestorePreview, CommandError> {
-        self.send_quietly(host, &self.restore_words(host, wanted, "--plan".to_owned()))?
-            .result()
+        let stopped = self.hosts.iter().map(|host| Consent::Discard(host.name().to_owned()));
+        let given = self
+            .request
+            .consents
+            .iter()
+            .filter(|it| matches!(it, Consent::Discard(_)));
+        let consents = stopped.chain(given.cloned()).collect();
+        Restore { source, consents }
     }
 
     /// Each host may have backups of its own, but those that never were members see the same.
@@ -103,7 +86,7 @@ impl Cluster<'_> {
         for host in asked {
             let row = table.row(host.name());
             row.show("fetching and verifying the data");
-            match self.preview(host, wanted) {
+            match host.remote.send(&PreviewRestore(self.restore_of(wanted))) {
                 Ok(preview) => {
                     let sources = vec![preview.source(present)];
                     stored.surveys.push((
@@ -121,7 +104,7 @@ impl Cluster<'_> {
                     }
                 }
                 // A host that has backups and cannot decide may have the newest ones.
-                Err(error) if *wanted == Wanted::Latest && host.has_backups() => return Err(as_own_error(error)),
+                Err(error) if *wanted == Wanted::Latest && host.has_backups() => return Err(keeping_refusal(error)),
                 Err(error) => {
                     failure = Some(match failure {
                         None => error,
@@ -132,7 +115,7 @@ impl Cluster<'_> {
         }
 
         match failure {
-            Some(error) if stored.surveys.is_empty() => Err(as_own_error(error)),
+            Some(error) if stored.surveys.is_empty() => Err(keeping_refusal(error)),
             _ => Ok(Stored {
                 found: stored.newest()?,
                 undone,
@@ -140,22 +123,4 @@ impl Cluster<'_> {
             }),
         }
     }
-}
-
-/// A host's refusal repeats its own command line, but the operator must add the flag to this one.
-fn as_own_error(error: CommandError) -> CommandError {
-    const FLAG: [&str; 2] = ["--allow", "discard:backups"];
-    let gives_consent = |hint: &Hint| {
-        hint.command
-            .as_ref()
-            .is_some_and(|command| command.words().ends_with(&FLAG.map(str::to_owned)))
-    };
-    let for_this_command = |hint| {
-        if gives_consent(&hint) {
-            rerun::hint("if you intend this", &FLAG)
-        } else {
-            hint
-        }
-    };
-    super::keeping_refusal(error.map_hints(for_this_command))
 }

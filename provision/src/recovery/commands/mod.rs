@@ -2,4 +2,3 @@
 
 pub(crate) mod recover;
 pub(crate) mod restore;
-pub(crate) mod step;

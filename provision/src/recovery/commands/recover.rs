@@ -1,13 +1,12 @@
-//! `provision recover`, and the earlier `provision recover-quorum`, which always makes a new cluster.
+//! `provision recover`: gets back to one healthy cluster, with the newest data.
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use serde_json::json;
 
 use crate::cluster_file::ClusterFile;
+use crate::command::CommandError;
 use crate::command::guard::Consent;
-use crate::command::{CommandError, shell_command};
 use crate::config::{ClusterId, StoragePrefix};
 use crate::deploy::applied_settings;
 use crate::deploy::context::{AbsentHosts, Context, Options, PackageUse};
@@ -16,16 +15,12 @@ use crate::deploy::plan::Intent;
 use crate::exit_code::Exit;
 use crate::invocation::arguments::GlobalArguments;
 use crate::invocation::prepare::{WhenMissing, configuration};
-use crate::output::{Output, StepStatus};
+use crate::output::Output;
 use crate::recovery::cluster::{self, Task};
-use crate::recovery::decision::refusal_with_leader;
 use crate::recovery::host::ThisHost;
 use crate::recovery::host::rebuild::{LocationArguments, Rebuild};
-use crate::recovery::host::units::Locks;
 use crate::recovery::pipeline;
 use crate::recovery::request::{Goal, Request};
-use crate::remote::SurvivorState;
-use crate::survey::{Comparison, Reading};
 
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArguments {
@@ -35,6 +30,9 @@ pub(crate) struct RecoverArguments {
     /// Print the comparison and the plan, and change nothing
     #[arg(long, visible_alias = "dry-run")]
     plan: bool,
+    /// Continue with one member alone, as a new cluster, even if a quorum could start; refused while there is a leader
+    #[arg(long)]
+    force_new_cluster: bool,
     /// The cluster's name (cluster.token), to confirm without a prompt
     #[arg(long, value_name = "NAME")]
     confirm: Option<String>,
@@ -57,55 +55,34 @@ pub(crate) struct RecoverArguments {
     locations: LocationArguments,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct RecoverQuorumArguments {
-    /// Print this member's term and revision, to compare with the other remaining members, and change nothing
-    #[arg(long, conflicts_with = "plan")]
-    look: bool,
-    #[command(flatten)]
-    recover: RecoverArguments,
-}
-
 pub(crate) fn run(
     global: &GlobalArguments,
     arguments: &RecoverArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    arguments.run(global, Goal::Recover, &Task::Recover, output)
-}
+    let removals = arguments.remove.iter().cloned().map(Consent::Remove);
+    let request = Request {
+        goal: if arguments.force_new_cluster {
+            Goal::ForceNewCluster
+        } else {
+            Goal::Recover
+        },
+        is_plan: arguments.plan,
+        from_cluster: arguments.from_cluster,
+        confirmation: arguments.confirm.clone(),
+        consents: arguments.allow.iter().cloned().chain(removals).collect(),
+    };
+    if let Some(path) = &arguments.cluster {
+        let (context, run) = arguments.open(path, &request, output)?;
+        return cluster::run(&context, run, request, &Task::Recover);
+    }
 
-pub(crate) fn run_for_quorum(
-    global: &GlobalArguments,
-    arguments: &RecoverQuorumArguments,
-    output: &Output,
-) -> Result<Exit, CommandError> {
-    let task = if arguments.look { Task::Look } else { Task::Recover };
-    arguments.recover.run(global, Goal::RecoverQuorum, &task, output)
+    let spec = configuration(global, WhenMissing::Refuse)?.spec;
+    let rebuild = Rebuild::new(&spec, &arguments.locations, output)?;
+    pipeline::run(&mut ThisHost::new(global, &request, &rebuild, None), &request, output)
 }
 
 impl RecoverArguments {
-    fn run(&self, global: &GlobalArguments, goal: Goal, task: &Task, output: &Output) -> Result<Exit, CommandError> {
-        let removals = self.remove.iter().cloned().map(Consent::Remove);
-        let request = Request {
-            goal,
-            is_plan: self.plan || *task == Task::Look,
-            from_cluster: self.from_cluster,
-            confirmation: self.confirm.clone(),
-            consents: self.allow.iter().cloned().chain(removals).collect(),
-        };
-        if let Some(path) = &self.cluster {
-            let (context, run) = self.open(path, &request, output)?;
-            return cluster::run(&context, run, request, task);
-        }
-
-        let spec = configuration(global, WhenMissing::Refuse)?.spec;
-        let rebuild = Rebuild::new(&spec, &self.locations, output)?;
-        if *task == Task::Look {
-            return look(&rebuild, output);
-        }
-        pipeline::run(&mut ThisHost::new(global, &request, &rebuild, None), &request, output)
-    }
-
     /// Logs in to the hosts.
     fn open<'a>(&self, path: &Path, request: &Request, output: &'a Output) -> Result<(Context<'a>, Run), CommandError> {
         let options = Options {
@@ -113,7 +90,8 @@ impl RecoverArguments {
             absent_hosts: AbsentHosts::BareOrUnreachable,
             ..Options::changing()
         };
-        let mut context = Context::open(ClusterFile::read(path)?, options, output)?;
+        let mut context =
+            Context::open(ClusterFile::read(path)?, options, output).map_err(CommandError::before_any_change)?;
         if !self.overwrite_drift {
             applied_settings::keep(&mut context)?;
         }
@@ -127,39 +105,4 @@ impl RecoverArguments {
         };
         Ok((context, Run::new(intent, request.is_plan)))
     }
-}
-
-fn look(rebuild: &Rebuild<'_>, output: &Output) -> Result<Exit, CommandError> {
-    if rebuild.member.describe_if_has_leader().is_some() {
-        return Err(refusal_with_leader(shell_command!["provision", "recover"]));
-    }
-    let mut locks = Locks::default();
-    locks.take_for_reading(rebuild)?;
-    let found = rebuild.read(Reading::Member, None)?;
-    let position = Comparison::of_host(&rebuild.own.name, found.survey)
-        .newest()?
-        .source
-        .position;
-
-    let state = SurvivorState {
-        term: position.term,
-        applied: position.index,
-        revision: position.revision,
-        keys: rebuild
-            .tool
-            .count_keys(&found.snapshot?.snapshot, rebuild.deadline.remaining())
-            .ok(),
-    };
-
-    let text = format!(
-        "data intact: term {}, applied {}, revision {}",
-        state.term, state.applied, state.revision
-    );
-    output.log(StepStatus::Ok, "recover", &text, json!(state));
-    output.progress(
-        "Run this on every host that still has its data. Recover on the one with the highest term, or if those \
-         are equal, the highest applied index.",
-    );
-    output.result(state);
-    Ok(Exit::Done)
 }

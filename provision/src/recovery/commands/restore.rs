@@ -20,24 +20,24 @@ use crate::recovery::request::{Goal, Request};
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArguments {
     #[command(flatten)]
-    source: SourceArguments,
+    pub(crate) source: SourceArguments,
     /// All members of the new cluster, the same on each of their hosts; defaults to this member alone
     #[arg(long, value_name = "NAME=URL,...")]
-    initial_cluster: Option<String>,
+    pub(crate) initial_cluster: Option<String>,
     /// Raise the revision by this number; 0 keeps it. By default it rises above any that a client has seen
     #[arg(long, value_name = "N")]
-    bump_revision: Option<u64>,
+    pub(crate) bump_revision: Option<u64>,
     /// Print the plan and change nothing; the cluster may be running
     #[arg(long, visible_alias = "dry-run")]
-    plan: bool,
+    pub(crate) plan: bool,
     /// The cluster's name (cluster.token), to confirm without a prompt
     #[arg(long, value_name = "NAME")]
-    confirm: Option<String>,
+    pub(crate) confirm: Option<String>,
     /// Consent to a loss without a prompt, as the refusal prints it; can be repeated
     #[arg(long, value_name = "STEP:TARGET")]
-    allow: Vec<Consent>,
+    pub(crate) allow: Vec<Consent>,
     #[command(flatten)]
-    locations: LocationArguments,
+    pub(crate) locations: LocationArguments,
 }
 
 pub(crate) fn run(
@@ -67,17 +67,17 @@ pub(crate) fn run(
         consents: arguments.allow.clone(),
     };
     let mut host = ThisHost::new(global, &request, &rebuild, Some(&arguments.source));
-    match pipeline::run(&mut host, &request, output)? {
-        // `deploy --restore` would take this for a failed restore. It lets the other hosts join, and judges the result.
-        Exit::Unhealthy if configuration.is_from_deploy() => Ok(Exit::Done),
-        exit => Ok(exit),
-    }
+    pipeline::run(&mut host, &request, output)
 }
 
 /// `what` is the value of `--restore`.
 pub(crate) fn run_on_cluster(arguments: &DeployArguments, what: &str, output: &Output) -> Result<Exit, CommandError> {
-    let (_, from_cluster) = arguments.file_and_source()?;
-    let wanted = Wanted::parse(what)?;
+    let (wanted, from_cluster) = (Wanted::parse(what)?, arguments.from_cluster);
+    if matches!(wanted, Wanted::File(_)) && from_cluster.is_some() {
+        return Err(CommandError::usage(
+            "--from-cluster cannot be used with a snapshot file",
+        ));
+    }
     let (context, run) = arguments.open(output)?;
 
     let request = Request {

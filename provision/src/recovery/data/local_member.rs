@@ -23,7 +23,7 @@ const SERVE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout for inspecting the database, which reads only a few pages.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct ServiceArguments {
     /// Neither stop nor start holdfast.service, as the server was stopped manually
     #[arg(long)]

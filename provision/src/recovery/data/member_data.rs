@@ -4,15 +4,12 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::backup::{Author, BackupError, check_free_space, format_compact, remove_tree};
+use crate::backup::{BackupError, check_free_space, format_compact, remove_tree};
 use crate::clock::{self, Deadline};
 use crate::config::{ByteSize, ClusterId, MemberId, cluster_id_from_flags};
 use crate::desired::DirKind;
 use crate::desired::space::{DATABASE_STEP, FileSystem};
-use crate::host::{
-    CheckSummary, MemberDirs, RestoreOptions, ServerTool, chown_like, copy_tree, exchange, file_error, sync_parent,
-    tree_bytes,
-};
+use crate::host::{MemberDirs, RestoreOptions, ServerTool, chown_like, exchange, file_error, sync_parent, tree_bytes};
 
 /// Directory of the member's data, inside the data directory.
 const MEMBER: &str = "member";
@@ -20,9 +17,6 @@ const MEMBER: &str = "member";
 const RESTORED: &str = "restored";
 /// Suffixes of directories that the server's tool is still writing.
 const UNFINISHED_SUFFIXES: [&str; 2] = ["restoring", "restoring.tmp"];
-/// Suffix of copies that we are still writing.
-const PART: &str = "part";
-const COPY_PREFIX: &str = "before-recovery-";
 /// Pause before another attempt to find a free name.
 const NAME_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The free space required in addition to the database's size. This is more than enough for the first WAL segment, that
@@ -191,38 +185,4 @@ fn move_into(file: &Path, dir: &Path) -> Result<(), BackupError> {
     let target = dir.join(file.file_name().unwrap_or_default());
     std::fs::rename(file, &target).map_err(file_error("rename to", target.display()))?;
     Ok(sync_parent(&target)?)
-}
-
-/// Copies all data of a stopped member to a directory in `to`, and checks the copy.
-///
-/// # Errors
-/// When there is not enough space, or the copy is damaged. A damaged copy means that the original data is damaged too,
-/// and this member cannot be used.
-pub(crate) fn copy_aside(
-    dirs: MemberDirs<'_>,
-    to: &Path,
-    author: &Author,
-    tool: &ServerTool,
-    deadline: Deadline,
-) -> Result<(PathBuf, CheckSummary), BackupError> {
-    let member = dirs.data.join(MEMBER);
-    let mut bytes = tree_bytes(&member)?;
-    if let Some(wal) = dirs.wal {
-        bytes += tree_bytes(wal)?;
-    }
-    let part = to.join(format!("{COPY_PREFIX}{}.{PART}", author.id));
-    remove_tree(&part)?;
-    check_free_space(to, ByteSize::from_bytes(bytes))?;
-    std::fs::create_dir(&part).map_err(file_error("create", part.display()))?;
-    copy_tree(&member, &part.join(MEMBER))?;
-    let wal = dirs.wal.map(|wal| (wal, part.join("wal")));
-    if let Some((wal, to)) = &wal {
-        copy_tree(wal, to)?;
-    }
-    let wal_copy = wal.as_ref().map(|(_, to)| &**to);
-    let checked = tool.check(&part, wal_copy, deadline.remaining())?;
-    let (copy, _) = unique_timestamped_path(|stamp| to.join(format!("{COPY_PREFIX}{stamp}")));
-    std::fs::rename(&part, &copy).map_err(file_error("rename to", copy.display()))?;
-    sync_parent(&copy)?;
-    Ok((copy, checked))
 }

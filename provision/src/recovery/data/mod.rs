@@ -7,7 +7,5 @@ pub(crate) mod reader;
 pub(crate) mod revision;
 mod snapshot;
 
-pub(crate) use member_data::{
-    NewMember, RestoreOutcome, copy_aside, restore_from_backup, space_for_restore, space_to_restore,
-};
+pub(crate) use member_data::{NewMember, RestoreOutcome, restore_from_backup, space_for_restore, space_to_restore};
 pub(crate) use snapshot::SelectedSnapshot;

@@ -10,10 +10,6 @@ pub(super) mod stored;
 mod survey;
 pub(super) mod units;
 
-use std::path::PathBuf;
-
-use serde_json::json;
-
 use self::rebuild::{Rebuild, Rebuilt};
 use self::selection::SourceArguments;
 use self::stored::RestorePreview;
@@ -34,7 +30,6 @@ use crate::diagnosis::{Condition, Diagnosis, Member, Observer, Scope, Situation,
 use crate::exit_code::Exit;
 use crate::invocation::arguments::GlobalArguments;
 use crate::invocation::prepare::{WhenMissing, configuration};
-use crate::output::StepStatus;
 use crate::pki;
 use crate::survey::{Comparison, Reading, Source};
 
@@ -48,7 +43,6 @@ pub(super) struct ThisHost<'a> {
     own: Option<Member>,
     preview: Option<RestorePreview>,
     rebuilt: Option<Rebuilt>,
-    copy: Option<PathBuf>,
     /// Dropped before the locks, which protect its files.
     data: Option<HostData>,
     locks: Locks,
@@ -69,7 +63,6 @@ impl<'a> ThisHost<'a> {
             own: None,
             preview: None,
             rebuilt: None,
-            copy: None,
             data: None,
             locks: Locks::default(),
         }
@@ -106,7 +99,7 @@ impl<'a> ThisHost<'a> {
     /// The operator's consent counts as soon as it is in the file, because `apply` may need a quorum.
     fn refuse_open_store(&self) -> Result<(), CommandError> {
         let edited = configuration(&self.global.edited(), WhenMissing::Refuse);
-        if edited.is_ok_and(|edited| edited.is_from_deploy() || edited.spec.listen.accepts_unauthenticated) {
+        if edited.is_ok_and(|edited| edited.is_from_deploy || edited.spec.listen.accepts_unauthenticated) {
             return Ok(());
         }
         exposure::refuse_open(self.rebuild.spec).map_err(|refusal| {
@@ -280,7 +273,8 @@ impl Target for ThisHost<'_> {
 
         // The units need a quorum, and use the host's own configuration. `deploy --restore` passes another one, and
         // starts them itself.
-        let has_other_config = self.request.goal != Goal::Recover && !global.flags().is_empty();
+        let has_other_config =
+            self.request.goal != Goal::Recover && (global.sent_config.is_some() || !global.flags().is_empty());
         let has_units = rebuild.member.has_service() && rebuild.is_alone() && !has_other_config;
         plan.steps.retain(|step| match step.action {
             Action::Assemble => !step.lines.is_empty() && (has_units || decision.way != Way::Rebuild),
@@ -309,13 +303,6 @@ impl Target for ThisHost<'_> {
             Action::SaveAhead(ahead) => {
                 self.data = None;
                 rebuild.save_ahead(Some(ahead.serving));
-            }
-            Action::CopyData => {
-                let copy = self.copy.insert(rebuild.copy_data()?);
-                let text = format!("the member's previous data is in {}", copy.display());
-                rebuild
-                    .output
-                    .log(StepStatus::Changed, "recover", &text, json!({ "copy": copy }));
             }
             Action::Rebuild => self.install(decision)?,
             Action::Assemble if self.must_join(decision) => {
@@ -393,7 +380,7 @@ impl Target for ThisHost<'_> {
                 token: rebuilt.token,
                 member: rebuilt.member,
                 cluster: rebuilt.cluster,
-                copy: self.copy.take(),
+                copy: None,
                 diagnosis,
             }),
             None => output.result(NoRebuild {

@@ -2,7 +2,7 @@
 //! ends here.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
@@ -23,12 +23,12 @@ use crate::config::{ClusterId, MemberId, Spec, StoragePrefix, cluster_id_from_fl
 use crate::host::maintenance::runs::write_state_file;
 use crate::host::network::OwnUrls;
 use crate::host::records::state_file;
-use crate::host::{HostError, MemberDirs, ServerTool};
+use crate::host::{HostError, MemberDirs, ServerBinary, ServerTool};
 use crate::invocation::arguments::TestPaths;
 use crate::output::{Output, StepStatus};
 use crate::recovery::data::local_member::{LocalMember, ServiceArguments};
 use crate::recovery::data::revision::{highest_saved_revision, next_revision};
-use crate::recovery::data::{NewMember, RestoreOutcome, SelectedSnapshot, copy_aside, restore_from_backup};
+use crate::recovery::data::{NewMember, RestoreOutcome, SelectedSnapshot, restore_from_backup};
 use crate::recovery::liveness::{ArchiveActivity, Contact, Watch};
 use crate::survey::Ancestor;
 
@@ -39,7 +39,7 @@ const TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 const ANCESTOR_FILE: &str = "ancestor.json";
 
 // Where the member and its backups are.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct LocationArguments {
     #[command(flatten)]
     backup_dir: BackupDirArguments,
@@ -47,6 +47,15 @@ pub(crate) struct LocationArguments {
     test_paths: TestPaths,
     #[command(flatten)]
     service: ServiceArguments,
+}
+
+impl LocationArguments {
+    /// The configured locations. The tools are those of this release, even if the host has only staged it.
+    pub(crate) fn with_server_of_this_package() -> Result<LocationArguments, CommandError> {
+        let mut locations = LocationArguments::default();
+        locations.test_paths.server = ServerBinary::path_in_this_package()?;
+        Ok(locations)
+    }
 }
 
 pub(crate) struct Rebuild<'a> {
@@ -121,19 +130,6 @@ impl<'a> Rebuild<'a> {
             &self.locations.test_paths,
             self.output,
         )
-    }
-
-    /// Copies all data of the stopped member into the backup directory.
-    pub(crate) fn copy_data(&self) -> Result<PathBuf, CommandError> {
-        let author = crate::backup::Author::of_host(self.spec, self.state_dir());
-        let (copy, _) = copy_aside(
-            self.member.dirs(),
-            self.backup_dir(),
-            &author,
-            &self.tool,
-            self.deadline,
-        )?;
-        Ok(copy)
     }
 
     /// The peer URLs of the previous cluster and of the new one, with the names of their members.

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use serde::{Deserialize, Serialize};
 
 use super::rebuild::Rebuild;
 use crate::backup::locations::remote_of;
@@ -16,24 +17,24 @@ use crate::recovery::data::SelectedSnapshot;
 use crate::recovery::data::reader::HostReader;
 use crate::survey::{Position, Survey};
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args, Serialize, Deserialize)]
 pub(crate) struct SourceArguments {
     /// Name of the backup; defaults to the newest one, with the log archive that follows it
     #[arg(value_name = "NAME")]
-    name: Option<String>,
+    pub(crate) name: Option<String>,
     /// Restore this snapshot file, whatever its origin, instead of a backup
     #[arg(long, value_name = "FILE", conflicts_with_all = ["name", "remote"])]
-    file: Option<PathBuf>,
+    pub(crate) file: Option<PathBuf>,
     /// Restore from backup.remote
     #[arg(long)]
-    remote: bool,
+    pub(crate) remote: bool,
     /// Restore the state at the start of this second, using the log archive: "10 minutes ago", 10m, "2026-12-20
     /// 14:03:10 UTC", or "latest" for the end of the archive
     #[arg(long, value_name = "TIME", conflicts_with = "file")]
-    at: Option<String>,
+    pub(crate) at: Option<String>,
     /// Restore this cluster instead of this host's, as `provision backup list --remote` names it
-    #[arg(long = "from-cluster", alias = "cluster", value_name = "ID", conflicts_with = "file")]
-    cluster: Option<StoragePrefix>,
+    #[arg(long = "from-cluster", value_name = "ID", conflicts_with = "file")]
+    pub(crate) cluster: Option<StoragePrefix>,
 }
 
 impl SourceArguments {

@@ -18,23 +18,17 @@ use crate::survey::{Comparison, Found, Position, Source, SourceKind, Survey};
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct RestorePreview {
     backup: String,
-    // Has no default on purpose: a host from before release 0.1.0 might choose the wrong backup.
     summary: String,
     revision: u64,
     /// Why the restore would be refused now.
     pub(super) obstacle: Option<String>,
-    #[serde(default)]
     ca_fingerprint: Option<String>,
-    /// The incarnation of the data, and what the restore undoes in this host's backups and archive. Absent before 0.3.0.
-    #[serde(default)]
+    /// The incarnation of the data, and what the restore undoes in this host's backups and archive.
     origin: Option<StoragePrefix>,
-    #[serde(default)]
     pub(crate) undone: Vec<String>,
-    /// The bytes of the snapshot. Absent before 0.5.0.
-    #[serde(default)]
+    /// The bytes of the snapshot.
     size: Option<u64>,
-    /// The bytes that the host has for a restore. Absent before 0.5.0.
-    #[serde(default)]
+    /// The bytes that the host has for a restore.
     available: Option<u64>,
 }
 

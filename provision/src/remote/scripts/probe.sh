@@ -14,6 +14,7 @@ echo "usr=$(findmnt --noheadings --output OPTIONS --target /usr/bin 2>/dev/null 
 for name in gzip tar; do
     command -v "$name" >/dev/null || echo "missing=$name"
 done
+echo "version=$(timeout 10 /usr/bin/provision --version 2>/dev/null)"
 for name in holdfast provision; do
     [ -e "/usr/bin/$name" ] || continue
     echo "$name=$(md5sum <"/usr/bin/$name" | cut -c -32)"

@@ -13,7 +13,7 @@ use crate::output::Output;
 use crate::setup::results::AppliedPlan;
 use crate::setup::{Activation, Converged, Outcome, Request, confirm, converge, summary};
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct ApplyArguments {
     /// Print the plan and change nothing
     #[arg(long, visible_alias = "dry-run")]
@@ -23,7 +23,7 @@ pub(crate) struct ApplyArguments {
     pub(crate) overwrite_drift: bool,
     /// Consent to a loss without a prompt: disable:SETTING, revoke:CLIENT, readmit:CLIENT or new-ca:CLUSTER; can be repeated
     #[arg(long, value_name = "STEP:TARGET")]
-    allow: Vec<Consent>,
+    pub(crate) allow: Vec<Consent>,
     /// In a cluster, how long to wait for this host's turn to restart
     #[arg(long, value_name = "TIME", default_value = "1h")]
     pub(crate) wait: TimeSpan,

@@ -10,7 +10,7 @@ use crate::invocation::arguments::GlobalArguments;
 use crate::output::Output;
 use crate::setup::{Checks, Request, converge, summary};
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct BootstrapArguments {
     /// Print the plan and change nothing
     #[arg(long, visible_alias = "dry-run")]
@@ -20,7 +20,7 @@ pub(crate) struct BootstrapArguments {
     pub(crate) overwrite_drift: bool,
     /// Consent to a loss without a prompt: disable:SETTING, revoke:CLIENT, readmit:CLIENT or new-ca:CLUSTER; can be repeated
     #[arg(long, value_name = "STEP:TARGET")]
-    allow: Vec<Consent>,
+    pub(crate) allow: Vec<Consent>,
     /// In a cluster, how long to wait for the other members, or for this host's turn to restart
     #[arg(long, value_name = "TIME", default_value = "10m")]
     pub(crate) wait: TimeSpan,
@@ -30,7 +30,7 @@ pub(crate) struct BootstrapArguments {
     /// On a terminal, print every check and step, as in a log
     #[arg(long)]
     pub(crate) verbose: bool,
-    /// Skip the checks of this host, which provision deploy has just run
+    /// Skip the checks of this host, as provision deploy does after it has run them; a flag only for tests
     #[arg(long, hide = true)]
     pub(crate) checked: bool,
 }

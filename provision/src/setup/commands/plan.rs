@@ -9,7 +9,7 @@ use crate::invocation::arguments::GlobalArguments;
 use crate::output::Output;
 use crate::setup::{Request, converge};
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct PlanArguments {
     /// Include files that were edited by hand, and plan to overwrite them
     #[arg(long)]

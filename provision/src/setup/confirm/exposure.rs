@@ -10,7 +10,7 @@ use crate::setup::observe::store;
 /// `deploy` asks the same for all hosts, before it changes one. Applied settings are in force already.
 pub(crate) fn refuse_unchosen(global: &GlobalArguments, prepared: &PreparedTarget) -> Result<(), CommandError> {
     let configuration = &prepared.configuration;
-    if configuration.is_from_deploy() || configuration.version == ConfigVersion::Applied {
+    if configuration.is_from_deploy || configuration.version == ConfigVersion::Applied {
         return Ok(());
     }
     let wanted = Wanted {

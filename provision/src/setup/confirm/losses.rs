@@ -15,7 +15,7 @@ use crate::setup::observe::store;
 /// `deploy` makes the same comparison for all hosts, before it changes one.
 pub(crate) fn of_settings(prepared: &PreparedTarget) -> Vec<Loss> {
     let wanted = &prepared.configuration;
-    if !store::exists(prepared) || wanted.is_from_deploy() {
+    if !store::exists(prepared) || wanted.is_from_deploy {
         return Vec::new();
     }
     let mut losses = match &prepared.applied {

@@ -12,7 +12,7 @@ pub(crate) fn refuse_unmet(prepared: &PreparedTarget, plan: &Plan) -> Result<(),
     let wanted = &prepared.configuration;
 
     // `deploy` has checked all hosts before it changed the first one.
-    if !prepared.facts.is_live() || !prepared.facts.unit(SERVER_UNIT).ready || wanted.is_from_deploy() {
+    if !prepared.facts.is_live() || !prepared.facts.unit(SERVER_UNIT).ready || wanted.is_from_deploy {
         return Ok(());
     }
     let applied = prepared.applied.as_ref().map(|applied| &applied.spec);

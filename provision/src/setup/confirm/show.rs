@@ -8,7 +8,7 @@ use crate::command::{CommandError, ErrorKind, Hint};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepLine, StepStatus};
 use crate::setup::execute::DISK_PHASE;
-use crate::setup::plan::{Conflict, ConflictFacts, FileDiff, Plan, Step};
+use crate::setup::plan::{Conflict, FileDiff, Plan, Step};
 use crate::setup::results::HostPlan;
 
 /// The maximum number of changed lines to show per file. The limit is needed because an upgrade may rewrite a whole
@@ -95,16 +95,13 @@ fn show_changes(changes: Option<&FileDiff>, output: &Output) {
 pub(crate) fn show_conflicts(plan: &Plan, output: &Output) {
     for conflict in &plan.conflicts {
         let changes = plan.changes.get(&conflict.path);
-        let mut facts = json!(ConflictFacts {
-            path: conflict.path.clone(),
-            can_be_overwritten: conflict.can_be_overwritten()
-        });
+        let mut facts = json!({ "path": conflict.path, "can_be_overwritten": conflict.can_be_overwritten() });
         if let Some(changes) = changes {
             facts["changes"] = changes.to_json();
         }
         output.step(&StepLine {
             status: StepStatus::Warning,
-            phase: ConflictFacts::PHASE,
+            phase: "drift",
             detail: &conflict.to_string(),
             elapsed: None,
             facts,

@@ -317,7 +317,7 @@ pub(crate) fn require_own_cluster(
     let record = prepared.record();
 
     // When a single host grows, `deploy` has seen the other hosts, and adds their members afterwards.
-    if record.is_none() && prepared.configuration.is_from_deploy() && client.members()?.len() == 1 {
+    if record.is_none() && prepared.configuration.is_from_deploy && client.members()?.len() == 1 {
         return Ok(());
     }
 

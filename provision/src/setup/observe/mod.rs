@@ -97,7 +97,7 @@ fn may_lack_authentication(prepared: &PreparedTarget, status: Option<&MemberStat
     let (wanted, running) = (&prepared.configuration, running(prepared));
 
     // In a running cluster, `deploy` first gives the applications their users.
-    let is_left_to_deploy = wanted.is_from_deploy() && store::exists(prepared);
+    let is_left_to_deploy = wanted.is_from_deploy && store::exists(prepared);
     let is_left_to_others = is_left_to_deploy
         || single_host::manages_users(running, &wanted.spec)
         || status.is_some_and(|status| status.is_learner);

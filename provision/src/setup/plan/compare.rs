@@ -3,14 +3,12 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use provision_base::text::shell_word;
-use serde::{Deserialize, Serialize};
-
 use crate::config::ByteSize;
 use crate::desired::{Access, Account, DesiredFile, is_packaged_content};
 use crate::host::facts::Facts;
 use crate::host::records::state::Sha256Hex;
 use crate::host::{Entry, FileAttributes};
+use provision_base::text::shell_word;
 
 /// The state of a desired file on the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,18 +56,6 @@ pub(crate) enum ConflictKind {
     MissingAddress { key: &'static str, address: IpAddr },
     /// The `on_calendar` of this section has no time in the future.
     NeverFires { section: &'static str, schedule: String },
-}
-
-/// The keys of a conflict in the JSON output, which `provision deploy` up to release 0.4.0 reads.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ConflictFacts {
-    pub(crate) path: String,
-    pub(crate) can_be_overwritten: bool,
-}
-
-impl ConflictFacts {
-    /// The phase of the events that have these keys.
-    pub(crate) const PHASE: &str = "drift";
 }
 
 impl Conflict {

@@ -14,9 +14,9 @@ mod tests;
 mod timer_resets;
 
 pub(crate) use builder::{Goal, Plan, PlanOptions, plan};
-pub(crate) use compare::{Conflict, ConflictFacts, ConflictKind, access_matches};
+pub(crate) use compare::{Conflict, ConflictKind, access_matches};
 pub(crate) use diff::{FileDiff, shown_value};
 pub(crate) use disabled_units::disabled_by_operator;
 pub(crate) use final_steps::{MemberFacts, final_steps};
 pub(crate) use server_change::{RestartCause, ServerInputs};
-pub(crate) use step::{FinalStep, Phase, Step, UnitStepFacts, WriteReason};
+pub(crate) use step::{FinalStep, Phase, Step, WriteReason};

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::applications::single_host;
@@ -120,13 +119,6 @@ impl Phase {
     }
 }
 
-/// The keys of a step on a unit in the JSON output, which `provision deploy` up to release 0.4.0 reads.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct UnitStepFacts {
-    pub(crate) action: UnitAction,
-    pub(crate) unit: String,
-}
-
 impl Step {
     pub(crate) fn phase(&self) -> Phase {
         match self {
@@ -167,12 +159,7 @@ impl Step {
             Step::ReloadServer => json!({"action": "reload-server"}),
             Step::ResetTimer { timer } => json!({"action": "reset-timer", "timer": timer}),
             Step::ReloadManager => json!({"action": "daemon-reload"}),
-            Step::UnitCommand { unit, action, .. } => {
-                json!(UnitStepFacts {
-                    action: *action,
-                    unit: unit.to_string()
-                })
-            }
+            Step::UnitCommand { unit, action, .. } => json!({"action": action, "unit": unit.to_string()}),
             Step::WaitUntilServing { client, .. } => {
                 json!({"action": "wait-until-serving", "url": client.to_string()})
             }

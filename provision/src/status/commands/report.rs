@@ -12,13 +12,13 @@ use provision_base::subprocess::Subprocess;
 
 use crate::command::CommandError;
 use crate::config::ByteSize;
-use crate::deploy::commands::all_hosts;
 use crate::desired::space::FileSystem;
 use crate::exit_code::Exit;
 use crate::host::{file_error, systemd};
 use crate::invocation::arguments::{ClusterArgument, GlobalArguments};
 use crate::output::{Output, sanitize};
 use crate::remote::SHORT_LIMIT;
+use crate::remote::public;
 use crate::status::results::{PrintedReport, SavedReport};
 use crate::{clock, paths};
 
@@ -154,7 +154,7 @@ fn cluster_report(cluster: &Path, arguments: &ReportArguments, output: &Output) 
     line.extend(arguments.no_checks.then_some("--no-checks"));
     output.progress("Collecting the report of each host");
     let mut text = String::new();
-    for (name, reply) in all_hosts::collect(cluster, &line, SHORT_LIMIT, output)? {
+    for (name, reply) in public::collect(cluster, &line, SHORT_LIMIT, output)? {
         let report = match reply {
             Ok(reply) if reply.code == 0 => Ok(reply.stdout),
             Ok(reply) => Err(format!("{name}: {}", reply.stderr.trim_end())),

@@ -5,14 +5,11 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use nix::unistd::Uid;
-use serde_json::json;
 
 use crate::command::CommandError;
 use crate::config::{Spec, TimeSpan};
-use crate::deploy::commands::all_hosts::{relay_events, show_heading};
-use crate::deploy::commands::status::{ClusterStatus, collect};
 use crate::diagnosis::observation::Extended;
-use crate::diagnosis::{Condition, DiskLoss, Member, Observation, Observer, Scope, Situation};
+use crate::diagnosis::{Condition, Member, Observation, Observer, Scope, Situation};
 use crate::exit_code::Exit;
 use crate::host::facts::recorded_state;
 use crate::host::records::state::Sha256Hex;
@@ -20,14 +17,12 @@ use crate::host::systemd::is_run_by_unit;
 use crate::host::{RealHost, systemd};
 use crate::invocation::arguments::{ClusterArgument, ConfigVersion, GlobalArguments};
 use crate::invocation::prepare::{Configuration, Configurations, IGNORED_EDITS_NOTE, is_default};
-use crate::output::{Output, StepEvent};
+use crate::output::Output;
 use crate::paths::{APPLIED_CONFIG, SERVER_UNIT, STATE_FILE};
-use crate::status::render::{HostStatus, cluster};
-use crate::status::results::{ClusterStatusResult, StatusWithoutConfiguration};
+use crate::status::render::HostStatus;
+use crate::status::results::StatusWithoutConfiguration;
 use crate::{clock, pki};
 
-/// How long a host may take to report. Its slowest request, the listing of the archive, gives up after a minute.
-const HOST_TIMEOUT: Duration = Duration::from_secs(120);
 /// How often `--watch` repeats the slow parts of the report.
 const FULL_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -43,10 +38,10 @@ pub(crate) struct StatusArguments {
     #[arg(long, requires = "watch", value_name = "NUMBER")]
     times: Option<u64>,
     #[command(flatten)]
-    all_hosts: ClusterArgument,
+    pub(crate) all_hosts: ClusterArgument,
     /// With --cluster: print every row of every host
     #[arg(long, requires = "cluster")]
-    all: bool,
+    pub(crate) all: bool,
     /// Show pending changes in the description of the server's unit; used by a unit
     #[arg(long, conflicts_with_all = ["watch", "cluster"], hide = true)]
     describe_unit: bool,
@@ -59,9 +54,6 @@ pub(crate) fn run(
 ) -> Result<Exit, CommandError> {
     if arguments.describe_unit {
         return super::status_unit::run(global);
-    }
-    if let Some(file) = &arguments.all_hosts.cluster {
-        return show_cluster(file, arguments, output);
     }
     let configurations = Configurations::read(global);
     if configurations.ignores_edits() && !is_run_by_unit() {
@@ -132,39 +124,6 @@ fn show_without_configuration(error: &CommandError, output: &Output) -> Exit {
         observation,
     });
     diagnosis.exit()
-}
-
-fn show_cluster(file: &Path, arguments: &StatusArguments, output: &Output) -> Result<Exit, CommandError> {
-    let ClusterStatus {
-        replies,
-        situation,
-        deployed,
-    } = collect(file, HOST_TIMEOUT, output)?;
-    let diagnosis = situation.diagnose_with_claims();
-    if output.is_json() {
-        let hosts = relay_events(replies, output);
-        output.result(ClusterStatusResult {
-            hosts,
-            disk_loss: DiskLoss::of_cluster(&situation),
-            diagnosis: diagnosis.json(),
-        });
-        return Ok(diagnosis.exit());
-    }
-
-    output.line(&cluster::render(&situation, &diagnosis));
-    if let Some(deployed) = deployed {
-        output.line(&format!("\n{deployed}"));
-    }
-    if arguments.all {
-        for (name, reply) in &replies {
-            show_heading(name, output);
-            let lines = reply.iter().flat_map(|reply| reply.stdout.lines());
-            for row in lines.flat_map(serde_json::from_str::<StepEvent>) {
-                output.log(row.status, &row.phase, &row.detail, json!({}));
-            }
-        }
-    }
-    Ok(diagnosis.exit())
 }
 
 /// Refreshes the status, `--times` times if that is given. The last state determines the exit code.

@@ -7,7 +7,7 @@ use crate::config::ByteSize;
 use crate::diagnosis::{Condition, Diagnosis, DiskLoss, Member, Situation, State};
 use crate::exit_code::Exit;
 
-pub(in crate::status) fn render(situation: &Situation, diagnosis: &Diagnosis) -> String {
+pub(crate) fn render(situation: &Situation, diagnosis: &Diagnosis) -> String {
     let loss = format!("Loss: {}.", DiskLoss::of_cluster(situation));
     let mut sections = vec![diagnosis.headline(), table(situation, diagnosis), loss];
     sections.extend(diagnosis.further());

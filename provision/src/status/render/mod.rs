@@ -1,6 +1,6 @@
 //! The forms of `provision status`. They only format reports and their diagnosis: no request, and no threshold.
 
-pub(super) mod cluster;
+pub(crate) mod cluster;
 pub(super) mod rows;
 #[cfg(test)]
 mod tests;

@@ -470,7 +470,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             }
             Some(text.to_owned())
         } else if self.contested >= CONTESTED_CHECKS {
-            Some("another host keeps writing to this archive; if it is a clone, stop its server, run provision recover-quorum there, and restart this archiver".to_owned())
+            Some("another host keeps writing to this archive; if it is a clone, stop its server, run provision recover --force-new-cluster there, and restart this archiver".to_owned())
         } else {
             self.archiver.backup_failed.as_ref().map(|(_, why)| why.clone())
         };

@@ -2,21 +2,20 @@
 //!
 //! The stopped members start once more, *fenced*: they listen for clients only on a port that they do not advertise.
 //! They elect a leader, so Raft gives the backup all committed entries, however the members have stopped. This also
-//! works for a single member, after an interrupted run, and with the `provision` of earlier releases.
+//! works for a single member, and after an interrupted run.
 
 use std::collections::BTreeSet;
 
 use super::PHASE;
-use crate::backup::commands::create::SavedBackup;
 use crate::client::parallel_map;
 use crate::command::CommandError;
 use crate::config::{KeySource, SecretSource, quorum};
 use crate::deploy::context::Context;
-use crate::deploy::execute::send_until_unlocked;
 use crate::deploy::observe::{ClusterMember, Host};
+use crate::deploy::requests::CreateBackup;
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
-use crate::remote::{Input, Readers, Request, Script};
+use crate::remote::{Input, Readers, Script};
 
 /// The client port of a fenced member. It is below the ephemeral ports and the node ports of Kubernetes.
 const FENCED_PORT: u16 = 23791;
@@ -80,7 +79,7 @@ pub(super) fn make(context: &Context<'_>, hosts: &[&Host]) -> Result<(), Command
     let saved = match starts.iter().flatten().min_by_key(|host| !host.state.is_leader()) {
         Some(host) => {
             bar.message(&format!("making a last backup on {}", host.name()));
-            let saved = save(context, host);
+            let saved = save(host);
             bar.clear();
             saved.inspect(|()| context.show(StepStatus::Changed, host.name(), PHASE, "made a last backup"))
         }
@@ -91,12 +90,14 @@ pub(super) fn make(context: &Context<'_>, hosts: &[&Host]) -> Result<(), Command
     CommandError::collect([saved].into_iter().chain(stops)).map(drop)
 }
 
-fn save(context: &Context<'_>, host: &Host) -> Result<(), CommandError> {
+fn save(host: &Host) -> Result<(), CommandError> {
     provide_credentials(host)?;
     let spec = host.present.as_ref().unwrap_or(host.spec());
-    let endpoint = spec.local_client().with_port(FENCED_PORT).to_string();
-    let outcome = send_until_unlocked(context, &host.remote, Request::CreateBackupOf(&endpoint), &|_| {})?;
-    if outcome.success()?.result::<SavedBackup>()?.backup.lacks_quorum() {
+    let request = CreateBackup {
+        endpoint: Some(spec.local_client().with_port(FENCED_PORT)),
+        is_local: false,
+    };
+    if host.remote.send(&request)?.backup.lacks_quorum() {
         let text = "its member has lost the quorum, so its backup may lack acknowledged writes";
         return Err(host.remote.error(Exit::Failed, text));
     }

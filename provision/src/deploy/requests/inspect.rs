@@ -1,17 +1,18 @@
-//! `provision inspect`: reports this host's state to `provision deploy`, and changes nothing.
+//! The request for a host's state. It changes nothing.
 
 use std::path::Path;
 use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
 
 use crate::adoption;
 use crate::checks::has_data;
 use crate::client::access::AccessState;
 use crate::client::{MemberAddress, MemberClient, MemberError};
-use crate::command::CommandError;
-use crate::config::{self, Spec, TlsMode};
+use crate::command::{CommandError, Failure};
+use crate::config::{self, Spec, Stage, TlsMode};
 use crate::deploy::observe::{ConfigFile, HostState, OtherEtcd, SeenClient};
-use crate::diagnosis::{Observation, Observer, Scope};
-use crate::exit_code::Exit;
+use crate::diagnosis::{Condition, Observation, Observer, Scope};
 use crate::host::facts::recorded_state;
 use crate::host::network::addresses::own_addresses;
 use crate::host::os_update::kernel_fallback;
@@ -20,7 +21,7 @@ use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
 use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::output::Output;
 use crate::pki::{self, PkiInventory, TrustedCas};
-use crate::remote::PROTOCOL;
+use crate::remote::request::Request;
 use crate::setup::observe::server_check;
 use crate::survey::Survey;
 use crate::{clock, paths};
@@ -28,8 +29,19 @@ use crate::{clock, paths};
 /// How long a running member may take to find its leader: it may have just started, or an election may be under way.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// `--config` names the intended configuration, which determines the certificates that the host needs.
-pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
+/// The intended settings determine the certificates that the host needs.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Inspect;
+
+impl Request for Inspect {
+    type Response = HostState;
+
+    fn serve(self, global: &GlobalArguments, output: &Output) -> Result<HostState, CommandError> {
+        state(global, output)
+    }
+}
+
+fn state(global: &GlobalArguments, output: &Output) -> Result<HostState, CommandError> {
     let own = GlobalArguments::for_this_host(ConfigVersion::Applied);
     // `deploy` can replace an invalid configuration.
     let present = configuration(&own, WhenMissing::Refuse)
@@ -47,7 +59,6 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         config,
     };
     let mut state = HostState {
-        protocol: PROTOCOL,
         config_files: config_files()?,
         name: etcd.as_ref().or(present.as_ref()).map(name),
         etcd_config: adoption.config,
@@ -79,19 +90,33 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
             is_settled.then_some(())
         });
     } else {
-        // A host that was never set up knows no members to ask.
-        state.observation = present.as_ref().map(|spec| Observer::new(spec).observe(Scope::Basic));
+        state.observation = match &present {
+            Some(spec) => Observer::new(spec).observe(Scope::Basic),
+            None => observation_without_settings(&state),
+        };
         if state.has_data {
             state.stopped_version = ServerBinary::selected().map(|selected| selected.version);
         }
     }
     if !state.members.is_empty() {
         let access = query_access(spec, &mut state);
-        state.access = Some(access.map_err(Into::into));
+        state.access = Some(access.map_err(|error| error.with_advice()));
     }
-    output.line("This command is for provision deploy, and needs --json.");
-    output.result(state);
-    Ok(Exit::Done)
+    Ok(state)
+}
+
+/// A stopped host without settings knows no members to ask.
+fn observation_without_settings(state: &HostState) -> Observation {
+    Observation {
+        condition: match &state.damage {
+            _ if !state.has_data => Condition::Empty,
+            Some(damage) => Condition::Damaged(damage.clone()),
+            None => Condition::Stopped,
+        },
+        has_served: state.stage() == Some(Stage::Member),
+        cluster: state.cluster_id(),
+        ..Observation::default()
+    }
 }
 
 struct RunningServer {
@@ -114,10 +139,8 @@ fn running_server() -> Result<Option<RunningServer>, CommandError> {
     }))
 }
 
-/// Has the server beside this program, which may be a staged one, validate the settings.
 fn rejection(spec: &Spec) -> Result<Option<String>, CommandError> {
-    let program = std::env::current_exe().map_err(file_error("find", "this program"))?;
-    server_check::rejection(spec, &program.with_file_name("holdfast"))
+    server_check::rejection(spec, &ServerBinary::path_in_this_package()?)
 }
 
 /// Whether the host's member serves, or is a learner with a leader.
