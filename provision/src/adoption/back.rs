@@ -13,16 +13,16 @@ use super::kubeadm::{self, ConfigUpdate};
 use super::results::ReturnedMember;
 use super::rollback::list_members;
 use crate::backup::commands as backup;
+use crate::checks::database_size;
 use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, peer_address, reach_member, runs_holdfast};
 use crate::command::confirm::{PlannedStep, finish_plan_only, prompt_yes_no, show_steps};
 use crate::command::{CommandError, Hint};
-use crate::config::Spec;
+use crate::config::{ByteSize, Spec};
 use crate::existing_etcd::{AdoptionRecord, Dependents, Supervisor, UnitGraph, ownership, tool_message};
 use crate::exit_code::Exit;
 use crate::host::{file_error, sync_parent};
 use crate::invocation::arguments::GlobalArguments;
 use crate::invocation::prepare::{WhenMissing, configuration, lock_host, prepare};
-use crate::maintenance::hard_quota;
 use crate::maintenance::rolling::{self, LiveCluster, LocalOperation, RollingError, turn};
 use crate::output::{Output, StepStatus};
 use crate::paths;
@@ -56,7 +56,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
         None
     } else {
         rollback.dependents = check_surroundings(&rollback.keeper)?;
-        hard_quota::check_return_to("etcd", &spec, output)?;
+        check_quota(&spec, output)?;
         level_to_lower(&rollback, &endpoint)?
     };
     let steps = steps(&rollback, lower.as_deref());
@@ -94,6 +94,24 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
     rolling::restart_or_roll_back(&mut cluster, pause.as_duration())
         .map_err(|error| rollback.explain_failure(error.into(), &endpoint))?;
     finish(&rollback, &spec, output)
+}
+
+/// Refuses a database that uses the reserve above the quota, because etcd would then stop all writes.
+fn check_quota(spec: &Spec, output: &Output) -> Result<(), CommandError> {
+    if !spec.space.quota_guard {
+        return Ok(());
+    }
+    let quota = spec.quota;
+    let notice = format!("etcd has no reserve above the quota, and stops writes at the latest at {quota}");
+    let size = ByteSize::from_bytes(database_size(&spec.data_dir.as_path().join("member/snap/db")).unwrap_or(0));
+    if size >= quota {
+        return Err(CommandError::refused(format!(
+            "{notice}, but the database has {}. First apply a higher storage.quota, or delete keys and compact",
+            size.rounded()
+        )));
+    }
+    output.log(StepStatus::Warning, "quota", &notice, json!({}));
+    Ok(())
 }
 
 /// Returns the units that depend on etcd, or refuses a return that could leave units stopped or remove members.

@@ -2,7 +2,6 @@
 
 pub(crate) mod commands;
 pub(crate) mod defrag_policy;
-pub(crate) mod hard_quota;
 pub(crate) mod rolling;
 
 pub(crate) use defrag_policy::fragmentation;

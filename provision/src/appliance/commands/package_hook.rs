@@ -23,10 +23,10 @@ use crate::host::{
 };
 use crate::invocation::arguments::GlobalArguments;
 use crate::invocation::prepare::{Configuration, WhenMissing, configuration, lock_host};
-use crate::maintenance::hard_quota;
 use crate::output::Output;
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::first_boot_state;
+use crate::version;
 
 /// How long apt waits for other maintenance on this host, such as a scheduled backup.
 const LOCK_WAIT: Duration = Duration::from_secs(120);
@@ -34,17 +34,12 @@ const LOCK_WAIT: Duration = Duration::from_secs(120);
 #[derive(Debug, Args)]
 pub(crate) struct HookArguments {
     event: Event,
-    /// With downgrading: the version that is about to be installed
-    #[arg(required_if_eq("event", "downgrading"))]
-    to_version: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Event {
     /// This package has been unpacked
     Installed,
-    /// A release without this command is about to replace this package
-    Downgrading,
     /// This package is about to be removed
     Removing,
 }
@@ -65,7 +60,6 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &HookArguments, output: &
             hook.installed()?;
             remove_if_present(Path::new(paths::REPLACED_BINARY))?;
         }
-        Event::Downgrading => hook.downgrading(arguments.to_version.as_deref().expect("clap requires it"))?,
         Event::Removing => hook.removing(),
     }
     Ok(Exit::Done)
@@ -188,13 +182,19 @@ impl Hook<'_> {
             }
             self.say(&format!("a restart or a reboot runs version {}.", installed.version));
             if let Some(kept) = self.protect(&outgoing) {
-                let back = shell_command!["provision", "upgrade", "--back"];
-                self.say(&format!("To go back to version {} after that: {back}", kept.version));
+                self.name_way_back(&kept);
             }
         }
 
         self.say(&self.next_step());
         Ok(())
+    }
+
+    fn name_way_back(&self, kept: &ServerBinary) {
+        if version::can_go_back_to(&kept.version) {
+            let back = shell_command!["provision", "upgrade", "--back"];
+            self.say(&format!("To go back to version {} after that: {back}", kept.version));
+        }
     }
 
     /// How the installed server comes to run.
@@ -284,35 +284,8 @@ impl Hook<'_> {
         // Otherwise the replaced binary is that of an installation which this one takes back.
         if ServerBinary::is_installed_file_running() {
             replaced.keep_as_previous(None)?;
-            let back = shell_command!["provision", "upgrade", "--back"];
             self.say("warning: the server restarted during the installation, before a backup was made.");
-            self.say(&format!("To go back to version {}: {back}", replaced.version));
-        }
-        Ok(())
-    }
-
-    fn downgrading(&self, to_version: &str) -> Result<(), CommandError> {
-        if self.advice_without_member()?.is_some() || ServerBinary::is_pinned() {
-            return Ok(());
-        }
-        let outgoing = match self.unit.serving_binary()? {
-            Some(serving) => serving,
-            None => ServerBinary::from_path(Path::new(paths::SERVER_BINARY))?,
-        };
-        if outgoing.version == to_version {
-            return Ok(());
-        }
-
-        self.say(&format!("a restart or a reboot runs the older version {to_version}."));
-        if hard_quota::loses_reserve(&outgoing.version, to_version)
-            && let Err(error) = hard_quota::check_return_to(&format!("version {to_version}"), self.spec, self.output)
-        {
-            self.say(&format!("warning: {}", error.cause()));
-        }
-        if let Some(kept) = self.protect(&outgoing) {
-            // The older `provision` has no --back.
-            let back = shell_command!["provision", "upgrade", kept.path.display()];
-            self.say(&format!("To return to version {} after that: {back}", kept.version));
+            self.name_way_back(&replaced);
         }
         Ok(())
     }
