@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use proto::holdfastpb::{BudgetUsage, ConditionsResponse};
+use proto::holdfastpb::ConditionsResponse;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -41,16 +41,9 @@ pub(crate) fn write_refusals(status: &MemberStatus, conditions: &ConditionsRespo
         let prefix = filling.prefix.escape_ascii().to_string();
         refusals.push(WriteRefusal::Guard { prefix });
     }
-    for usage in conditions.budgets.iter().filter(|usage| is_full(usage)) {
+    for usage in conditions.budgets.iter().filter(|usage| usage.is_full()) {
         let prefix = usage.prefix.escape_ascii().to_string();
         refusals.push(WriteRefusal::Budget { prefix });
     }
     refusals
-}
-
-/// Release 0.2.0 reports only the usage, which stays just below a budget that refuses writes.
-fn is_full(usage: &BudgetUsage) -> bool {
-    usage
-        .is_full
-        .unwrap_or(usage.bytes >= usage.budget - usage.budget / 100)
 }

@@ -66,7 +66,7 @@ impl AlertRules<'_> {
         ))
     }
 
-    /// A host metric of this cluster, for a rule on members. Hosts with release 0.2.0 name no cluster.
+    /// A host metric of this cluster, for a rule on members. The output of `provision metrics --stdout` names no cluster.
     fn of_own_hosts(&self, metric: &str) -> String {
         format!(
             r#"({metric}{{holdfast_cluster=~"{}|"}} {})"#,

@@ -10,7 +10,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use provision_base::subprocess::{Subprocess, SubprocessError};
-use provision_base::version;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -284,18 +283,8 @@ impl ServerTool {
 
     /// Runs the checks of a restore on a snapshot.
     pub(crate) fn check_snapshot(&self, file: &Path, timeout: Duration) -> Result<(), ToolError> {
-        match self.child(timeout).arg("check").arg(file).run() {
-            Ok(_) => Ok(()),
-            // An upgrade verifies its backup with the previous server. Early builds of 0.1.0 check only directories.
-            Err(SubprocessError::Failed { code: Some(2), .. }) if self.is_older_than("0.2.0", timeout)? => Ok(()),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    fn is_older_than(&self, release: &str, timeout: Duration) -> Result<bool, ToolError> {
-        let printed = self.child(timeout).arg("--version").run()?.stdout_text();
-        let own = version::from_output(&printed);
-        Ok(!own.is_empty() && version::is_older(own, release))
+        self.child(timeout).arg("check").arg(file).run()?;
+        Ok(())
     }
 
     /// Returns the level of a running cluster, such as `3.7`. If `new` is given, sets the level first. The result is
@@ -542,21 +531,6 @@ pub(crate) mod tests {
     /// The server binary that was built with these tests, or the one that `HOLDFAST_BIN` names.
     pub(crate) fn built() -> ServerTool {
         ServerTool::new(&holdfast_tests::tools::holdfast())
-    }
-
-    #[test]
-    fn usage_error_passes_the_check_only_for_an_early_server() {
-        let dir = tempfile::tempdir().expect("temporary directory");
-        for (version, passes) in [("0.1.0", true), ("0.2.0+1.gabc", false), ("", false)] {
-            // A child writes the script: a descriptor of this process could leak into a fork, and cause ETXTBSY.
-            let program = dir.path().join(format!("holdfast{version}"));
-            let script = format!("#!/bin/sh\n[ $1 = --version ] || exit 2\necho 'holdfast Version: {version}'\n");
-            let write = Subprocess::new("sh").args(["-c", "cat >\"$0\" && chmod +x \"$0\""]);
-            write.arg(&program).input(script.as_str()).run().expect("a script");
-
-            let checked = ServerTool::new(&program).check_snapshot(Path::new("db"), Duration::from_secs(60));
-            assert_eq!(checked.is_ok(), passes, "{version}: {checked:?}");
-        }
     }
 
     #[test]

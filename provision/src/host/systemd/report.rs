@@ -63,11 +63,6 @@ fn report(name: &str, properties: &str) -> UnitReport {
         _ => failure(name, &state),
     };
 
-    // The server of release 0.3.0 reports a disk that was rolled back only in its log.
-    let loss = "lost entries that it had acknowledged";
-    let has_logged_loss = failure.as_ref().is_some_and(|text| text.contains(loss));
-    let is_rolled_back = state.stopped_by("rolled back: ").is_some() || has_logged_loss;
-
     let is_frozen = value("FreezerState") == "frozen";
     UnitReport {
         name: name.to_owned(),
@@ -79,7 +74,7 @@ fn report(name: &str, properties: &str) -> UnitReport {
         process: value("MainPID").parse().ok().filter(|process| *process != 0),
         errno: value("StatusErrno").parse().ok().filter(|errno| *errno != 0),
         damage: state.stopped_by("damaged: "),
-        is_rolled_back,
+        is_rolled_back: state.stopped_by("rolled back: ").is_some(),
         was_killed: matches!(&*state.result, "signal" | "core-dump" | "oom-kill" | "watchdog"),
         drop_ins: value("DropInPaths").split_whitespace().map(str::to_owned).collect(),
         next: Some(value("NextElapseUSecRealtime").to_owned()).filter(|next| !next.is_empty()),

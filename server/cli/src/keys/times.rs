@@ -52,9 +52,7 @@ async fn request(connection: &Connection, second: i64) -> Result<i64, CommandErr
         }
     };
     let tolerated = sent - CLOCK_DIFFERENCE_MAX..=own_clock() + CLOCK_DIFFERENCE_MAX;
-    let why = if response.now == 0 {
-        format!("{endpoint} runs an earlier release, whose times can be wrong")
-    } else if !tolerated.contains(&response.now) {
+    let why = if !tolerated.contains(&response.now) {
         format!(
             "the clock of the cluster shows {}, but this host's clock shows {}",
             time_format::format_utc(response.now),

@@ -15,8 +15,6 @@ use crate::config::ByteSize;
 
 // These are percentages of the quota with its reserve. The guard's rule is in the server's `space/rule.rs`.
 
-/// Below this, the guard of release 0.2.0 forgets its refusals. Later releases report their own mark.
-const EARLIER_GUARD_MARK_PERCENT: u64 = 70;
 /// The guard ends all growth at 96 %. With less space than this, it would refuse writes again at once.
 const BELOW_GROWTH_END_PERCENT: u64 = 94;
 /// A larger file would raise NOSPACE again at once.
@@ -141,23 +139,19 @@ impl SpaceState {
         &self,
         remaining: &dyn Fn(&MemberStatus) -> ByteSize,
     ) -> Result<Vec<WriteRefusal>, MemberError> {
-        // `None` if a member that refuses runs release 0.2.0, whose refusals outlast their cause.
         let refusing = self
             .members
             .iter()
             .filter(|member| !member.conditions.filling.is_empty());
-        let mark = refusing
-            .map(|member| member.conditions.guard_mark_percent)
-            .min()
-            .flatten();
-        let is_below_mark = self.members.iter().all(|member| {
-            is_below(
-                remaining(&member.status),
-                mark.unwrap_or(EARLIER_GUARD_MARK_PERCENT),
-                member.quota,
-            )
-        });
-        let has_room = mark.is_some() && self.all_below(BELOW_GROWTH_END_PERCENT, remaining);
+        let marks = refusing.map(|member| member.conditions.guard_mark_percent);
+        let Some(mark) = marks.min().flatten() else {
+            return Ok(Vec::new());
+        };
+        let is_below_mark = self
+            .members
+            .iter()
+            .all(|member| is_below(remaining(&member.status), mark, member.quota));
+        let has_room = self.all_below(BELOW_GROWTH_END_PERCENT, remaining);
 
         let filling = self.members.iter().flat_map(|member| &member.conditions.filling);
         let refused = filling.filter(|filling| filling.is_refused && !filling.prefix.is_empty());
