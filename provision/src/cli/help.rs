@@ -141,14 +141,4 @@ mod tests {
         }
         assert!(help.lines().all(|line| line.len() <= WIDTH), "{help}");
     }
-
-    #[test]
-    fn obsolete_command_and_flag_are_accepted_but_not_listed() {
-        let parse = |line: &str| definition().try_get_matches_from(line.split(' ')).map(drop);
-        for (command, word, rest) in [("image", "sysprep", ""), ("image build", "--workspace", " dir")] {
-            parse(&format!("provision {command} {word}{rest}")).expect("accepted");
-            let help = parse(&format!("provision {command} --help")).expect_err("the help");
-            assert!(!help.to_string().contains(word), "{help}");
-        }
-    }
 }

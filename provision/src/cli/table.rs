@@ -99,7 +99,6 @@ pub(super) const COMMANDS: &[Properties] = &[
     row("image check", Nothing),
     row("image review", CallerFiles),
     row("image install", Hosts).locks(&[Host]),
-    row("image sysprep", Hosts).locks(&[Host]),
 
     row("explain", Nothing),
     row("commands", Nothing),

@@ -244,11 +244,6 @@ pub(crate) enum HostError {
         program = builder::PROGRAM
     )]
     NoImageBuilder,
-    /// Sysprep runs only in a guest that is being baked.
-    #[error(
-        "refused: this empties logs, keys and identity of the host it runs on, and {0} does not say that the host is being baked"
-    )]
-    NotBaked(&'static str),
     /// A live host that was not booted with systemd.
     #[error("systemd is not running on this host")]
     NoSystemd,
@@ -280,7 +275,6 @@ impl Failure for HostError {
     fn kind(&self) -> ErrorKind {
         match self {
             HostError::NotServing(_) | HostError::ServerFailed(_) => ErrorKind::Unhealthy,
-            HostError::NotBaked(_) => ErrorKind::RefusedForSafety,
             _ => ErrorKind::Failed,
         }
     }

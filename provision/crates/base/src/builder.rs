@@ -115,9 +115,6 @@ pub struct BuildArguments {
     /// QEMU accelerator for the guest
     #[arg(long, value_enum, default_value = "auto")]
     pub accelerator: AcceleratorChoice,
-    /// Has no effect: the SBOM lists the crates of this release
-    #[arg(long, value_name = "DIR", hide = true)]
-    pub workspace: Option<PathBuf>,
     /// Rebuild even if the inputs are unchanged
     #[arg(long)]
     pub force: bool,

@@ -30,9 +30,6 @@ pub(crate) enum ImageCommand {
     /// Check the configuration and the files of an image in a directory; the image builder runs this
     #[command(hide = true)]
     Review(ReviewArguments),
-    /// Like install, for earlier templates, which apply the configuration themselves
-    #[command(hide = true)]
-    Sysprep,
 }
 
 #[derive(Debug, Args)]
@@ -53,7 +50,6 @@ pub(crate) fn run(command: &ImageCommand, arguments: &[OsString], output: &Outpu
         ImageCommand::Check(arguments) => check(&arguments.checks, output),
         ImageCommand::Install(arguments) => install::run(arguments, output),
         ImageCommand::Review(arguments) => review::run(arguments, output),
-        ImageCommand::Sysprep => install::run_sysprep(output),
     }
 }
 

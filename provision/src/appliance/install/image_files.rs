@@ -87,10 +87,6 @@ pub(super) fn is_masked(unit: &Path) -> bool {
     fs::metadata(unit).is_ok_and(|metadata| metadata.len() == 0)
 }
 
-pub(super) fn has_release() -> bool {
-    Path::new(IMAGE_RELEASE).exists()
-}
-
 /// Adds the name and the time of this build to `/etc/os-release`.
 pub(super) fn write_release(name: &str) -> Result<(), HostError> {
     let release = ImageRelease::new(name, &timespec::format_utc(clock::unix_seconds())).lines();

@@ -42,8 +42,6 @@ const BUILT_IN: [(&str, &str); 2] = [
     ("cluster", include_str!("../../../../images/cluster/provision.toml")),
 ];
 const DEFAULT_NAME: &str = "holdfast";
-/// A template confirms `provision image sysprep` by creating this file. It is on a tmpfs, so it vanishes at shutdown.
-const BAKE_MARKER: &str = "/run/provision/bake";
 /// The build's seed may upgrade all packages.
 const CLOUD_INIT_TIMEOUT: Duration = Duration::from_secs(1800);
 const PHASE: &str = "image";
@@ -145,24 +143,6 @@ pub(crate) fn run(arguments: &InstallArguments, output: &Output) -> Result<Exit,
     output.line(&format!(
         "This guest is now the image {name}. Next: shut it down; its next boot is the first boot of a host."
     ));
-    Ok(Exit::Done)
-}
-
-/// `provision image sysprep`, for templates that have applied the configuration themselves. They may have edited the
-/// result, so it is not applied again.
-pub(crate) fn run_sysprep(output: &Output) -> Result<Exit, CommandError> {
-    if !Path::new(BAKE_MARKER).exists() {
-        return Err(HostError::NotBaked(BAKE_MARKER).into());
-    }
-    let tree = own_tree();
-    let _lock = lock_guest()?;
-    refusal::refuse_used_host(&tree, &prepare(&tree, WhenMissing::Defaults)?)?;
-
-    image_files::install(output)?;
-    if !image_files::has_release() {
-        image_files::write_release(DEFAULT_NAME)?;
-    }
-    sysprep::generalize_guest(output)?;
     Ok(Exit::Done)
 }
 

@@ -27,8 +27,7 @@ pub(crate) struct Package {
 pub(crate) struct Manifest {
     pub(crate) schema: u32,
     pub(crate) name: String,
-    /// `IMAGE_ID` and `IMAGE_VERSION` of the image's `/etc/os-release`, which identify this build. A template of release
-    /// 0.1.0 may not write them.
+    /// `IMAGE_ID` and `IMAGE_VERSION` of the image's `/etc/os-release`, which identify this build. Null if it has none.
     pub(crate) image_id: Option<String>,
     pub(crate) image_version: Option<String>,
     /// The image file in each format; the first is the primary one, from which the others are converted.

@@ -15,7 +15,7 @@ use crate::artifacts::crates;
 use crate::artifacts::manifest::ImageFormat;
 use crate::artifacts::provenance::ImageArtifacts;
 use crate::bake::download::check_packages;
-use crate::bake::finish::{self, FinishArguments};
+use crate::bake::finish;
 use crate::bake::packer::{self, FinishOptions, PreparedInputs};
 use crate::bake::quick_boot;
 use crate::bake::review::review;
@@ -63,7 +63,6 @@ struct Inputs {
     base: BaseFiles,
     /// The stripped `holdfast` and `provision`.
     binaries: [PathBuf; 2],
-    key: SshKey,
     prepared: PreparedInputs,
 }
 
@@ -120,7 +119,6 @@ fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
     // Before the inputs are replaced, so that a mistake leaves them usable.
     review(&plan.description, &plan.provisioner, &plan.server)?;
 
-    template::migrate(&plan.template)?;
     template::fit_to_packer(&plan.template, packer::version().ok())?;
     let out = absolute(&plan.out)?;
     let dir = out.join("bake");
@@ -167,7 +165,6 @@ fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
         dir,
         base,
         binaries,
-        key,
         prepared,
     })
 }
@@ -219,52 +216,20 @@ fn run_packer(plan: &BakePlan, inputs: &Inputs) -> Result<(), ImageError> {
         None => ImageError::from(error),
     };
 
-    let mut packer = packer::command().args(["build", "-color=false"]);
-    let run = |packer: Subprocess, variables: &[(&str, &Path)]| {
-        let variables = variables.iter();
-        packer
-            .args(variables.map(|(variable, value)| format!("-var={variable}={}", value.display())))
-            .arg(format!("-var=image_name={name}"))
-            .arg(&plan.template)
-            .env("PACKER_CACHE_DIR", plan.cache.join("packer"))
-            .log(&inputs.dir.join("packer.log"))
-            .timeout(PACKER_TIMEOUT)
-            .run_step_until(
-                Step::start("bake", format!("Baking {name} with Packer")),
-                activity::of_packer,
-                || kernel_panic(&console).is_some(),
-            )
-            .map_err(explain)
-    };
-    if template::text(&plan.template)?.contains("variable \"inputs\"") {
-        run(packer, &[("inputs", &inputs.dir), ("image", &image)])?;
-        return Ok(());
-    }
-    // A template that release 0.1.0 exported takes each input as a variable, and has no post-processor.
-    if Architecture::HOST == Architecture::Arm64 {
-        let values = plan.template.join("../vars/qemu-arm64.pkrvars.hcl");
-        packer = packer.arg(format!("-var-file={}", values.display()));
-    }
-    let output = finish::work_dir(&inputs.dir, name).join("output");
-    let settings = inputs.dir.join("provision.toml");
-    fs::write(&settings, plan.description.configuration.content()?).map_err(file_error("write", &settings))?;
-    let variables = [
-        ("base_image", &*inputs.base.disk),
-        ("base_checksum", Path::new(&inputs.prepared.base_checksum)),
-        ("holdfast_binary", &inputs.binaries[0]),
-        ("provision_binary", &inputs.binaries[1]),
-        ("provision_file", &settings),
-        ("ssh_key", &inputs.key.private),
-        ("output_dir", &output),
-        ("accelerator", Path::new(&inputs.prepared.accelerator)),
-    ];
-    run(packer.arg("-force"), &variables)?;
-    finish::run(&FinishArguments {
-        inputs: inputs.dir.clone(),
-        image,
-        name: name.clone(),
-        base: inputs.base.disk.clone(),
-        disk: output.join(format!("{name}.qcow2")),
-        out: inputs.prepared.out.clone(),
-    })
+    packer::command()
+        .args(["build", "-color=false"])
+        .arg(format!("-var=inputs={}", inputs.dir.display()))
+        .arg(format!("-var=image={}", image.display()))
+        .arg(format!("-var=image_name={name}"))
+        .arg(&plan.template)
+        .env("PACKER_CACHE_DIR", plan.cache.join("packer"))
+        .log(&inputs.dir.join("packer.log"))
+        .timeout(PACKER_TIMEOUT)
+        .run_step_until(
+            Step::start("bake", format!("Baking {name} with Packer")),
+            activity::of_packer,
+            || kernel_panic(&console).is_some(),
+        )
+        .map_err(explain)?;
+    Ok(())
 }

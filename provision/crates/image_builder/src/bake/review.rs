@@ -104,25 +104,7 @@ fn review_settings(
         command = command.arg("--parent").arg(&parent.root);
         tree.names.extend(parent.names);
     }
-    let output = command.run_unchecked()?;
-    if output.message().contains("unrecognized subcommand") {
-        return review_with_release_0_4(&tree, provisioner, scratch);
-    }
-    tree.read_review(output)
-}
-
-/// Releases up to 0.4.0 can only validate the settings.
-fn review_with_release_0_4(tree: &Tree, provisioner: &Path, scratch: &Path) -> Result<Vec<String>, ImageError> {
-    let render = Subprocess::new(provisioner).args(["render", "--root"]).arg(&tree.root);
-    let rendered = render.arg("--out").arg(scratch.join("out")).run_unchecked()?;
-    if !rendered.status.success() {
-        let message = tree.with_own_names(&rendered.message());
-        return Err(ImageError::description(INVALID, message.trim_start_matches("error: ")));
-    }
-    Ok(vec![format!(
-        "{} is of an earlier release, so the settings are neither listed nor compared with those of the parent",
-        provisioner.display()
-    )])
+    tree.read_review(command.run_unchecked()?)
 }
 
 fn show_additions(description: &ImageDescription) {

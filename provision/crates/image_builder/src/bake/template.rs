@@ -1,14 +1,11 @@
-//! The directory of the Packer template, which may be a copy that this or an earlier release has exported.
+//! The directory of the Packer template, which may be a copy that `provision image export` has written.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use provision_base::hint::Hint;
-use provision_base::progress::{note, warn};
-use provision_base::shell_command;
+use provision_base::progress::warn;
 
-use crate::description::built_in::{self, GENERATED_FILE};
-use crate::support::digest;
+use crate::description::built_in::GENERATED_FILE;
 use crate::support::error::{ImageError, file_error};
 use crate::support::remove::remove;
 
@@ -24,16 +21,6 @@ packer {
   }
 }
 "#;
-
-/// The name and the SHA-256 of the file in which release 0.3.0 exported that block.
-const PLUGINS_OF_0_3_0: (&str, &str) = (
-    "plugins.pkr.hcl",
-    "8c2df98b3728274f005869fb80748b93992358d73b9bbbb9c22f5be248709516",
-);
-/// The template of release 0.2.0 passes this argument to a wrapper around QEMU, which no longer exists.
-const WRAPPER_ARGUMENT: &str = "-holdfast-bake";
-/// The SHA-256 of that template's [`text`].
-const RELEASE_0_2_0: &str = "ba593514cea6a584d7d03763d187e5585962279bceab57ebe81a3447e3c35598";
 
 fn files(template: &Path) -> Result<Vec<PathBuf>, ImageError> {
     let entries = fs::read_dir(template).map_err(file_error("list", template))?;
@@ -60,11 +47,6 @@ pub(super) fn has_init(packer: Option<(u32, u32)>) -> bool {
 
 /// Declares the QEMU plugin in the template if this version of Packer accepts that, and removes the declaration otherwise.
 pub(super) fn fit_to_packer(template: &Path, packer: Option<(u32, u32)>) -> Result<(), ImageError> {
-    let exported = template.join(PLUGINS_OF_0_3_0.0);
-    if !has_init(packer) && digest::of_file(&exported).is_ok_and(|found| found == PLUGINS_OF_0_3_0.1) {
-        remove(&exported)?;
-    }
-
     // Packer refuses a second declaration of a plugin.
     let generated = template.join(GENERATED_FILE);
     if !has_init(packer) || text(template)?.contains("/qemu\"") {
@@ -86,61 +68,26 @@ pub(super) fn fit_to_packer(template: &Path, packer: Option<(u32, u32)>) -> Resu
     Ok(())
 }
 
-/// Replaces an unchanged template of release 0.2.0, which `provision image inputs` has left in the current directory.
-///
-/// # Errors
-/// If that template was changed. It is kept then.
-pub(super) fn migrate(template: &Path) -> Result<(), ImageError> {
-    let text = text(template)?;
-    if text.contains(WRAPPER_ARGUMENT) {
-        if digest::of_reader(text.as_bytes()).map_err(file_error("read", template))? != RELEASE_0_2_0 {
-            let message = "is a changed template of release 0.2.0, which this release cannot run";
-            let export = shell_command!["provision", "image", "export", "DIR"];
-            return Err(
-                ImageError::invalid(template, message).hint(Hint::run("repeat your changes in a new copy", export))
-            );
-        }
-        files(template)?.iter().try_for_each(|path| remove(path))?;
-        built_in::write_template(template)?;
-        note(
-            "inputs",
-            format!(
-                "Replaced the Packer template of release 0.2.0 in {}",
-                template.display()
-            ),
-        );
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const MAIN_FILE: &str = "build.pkr.hcl";
+    use crate::description::built_in;
 
     #[test]
     fn plugin_is_declared_once_unless_packer_is_too_old() {
         let dir = tempfile::tempdir().unwrap();
-        built_in::write_template(dir.path()).unwrap();
+        built_in::export(dir.path(), Path::new("packer/image")).unwrap();
+        let template = dir.path().join("packer/image");
         let is_generated = |packer| {
-            fit_to_packer(dir.path(), packer).unwrap();
-            dir.path().join(GENERATED_FILE).exists()
+            fit_to_packer(&template, packer).unwrap();
+            template.join(GENERATED_FILE).exists()
         };
         assert_eq!(
             [None, Some((1, 6)), Some((1, 15))].map(is_generated),
             [true, false, true]
         );
 
-        fs::write(dir.path().join("own.pkr.hcl"), PLUGIN_BLOCK).unwrap();
+        fs::write(template.join("own.pkr.hcl"), PLUGIN_BLOCK).unwrap();
         assert!(!is_generated(Some((1, 15))));
-    }
-
-    #[test]
-    fn changed_template_of_release_0_2_0_is_refused_and_kept() {
-        let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join(MAIN_FILE), WRAPPER_ARGUMENT).unwrap();
-        assert!(migrate(dir.path()).unwrap_err().to_string().contains("release 0.2.0"));
-        assert_eq!(text(dir.path()).unwrap(), WRAPPER_ARGUMENT);
     }
 }

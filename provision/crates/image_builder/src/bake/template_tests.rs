@@ -168,7 +168,7 @@ fn image_template_finds_its_inputs_from_any_directory() {
         DummyInputs::new(),
         tempfile::tempdir().expect("a directory can be made"),
     );
-    crate::description::built_in::write_template(&top.path().join("packer/image")).expect("it can be written");
+    crate::description::built_in::export(top.path(), "packer/image".as_ref()).expect("it can be written");
     fs::create_dir_all(top.path().join("target/images")).expect("it can be made");
     std::os::unix::fs::symlink(inputs.dir.path(), top.path().join("target/images/bake")).expect("it can be made");
 

@@ -59,16 +59,6 @@ pub(crate) fn export(into: &Path, below: &Path) -> Result<usize, ImageError> {
     Ok(missing.len())
 }
 
-/// Writes the files of `packer/image` into `dir`.
-pub(crate) fn write_template(dir: &Path) -> Result<(), ImageError> {
-    for (path, content) in files() {
-        if let Ok(name) = path.strip_prefix("packer/image") {
-            write(&dir.join(name), content)?;
-        }
-    }
-    Ok(())
-}
-
 /// All built-in files, with their paths relative to the repository root.
 fn files() -> impl Iterator<Item = (PathBuf, &'static [u8])> {
     let of = |name: &'static str, dir: &'static Dir<'static>| {
