@@ -11,7 +11,7 @@ use provision_base::package::PackageRequest;
 use serde_json::{Value, json};
 
 use super::tree::{Program, archive, gzip, install_program, link_as, make_parent, set_mode, write_file};
-use super::{FORMER_ETCD_VERSION, build_time, etcd_version};
+use super::{build_time, etcd_version};
 use crate::artifacts::manifest::{self, Package};
 use crate::support::binary::Binary;
 use crate::support::digest;
@@ -107,13 +107,12 @@ pub(super) fn build(request: &PackageRequest, version: &str, work: &Path) -> Res
 
 /// Our own name, and one for kubeadm and etcd's operator: kubeadm appends `/etcd` to a repository, and both read the tag
 /// as etcd's version.
-fn names(version: &str, etcd_version: &str) -> [String; 3] {
+fn names(version: &str, etcd_version: &str) -> [String; 2] {
     // A tag cannot contain `+`. The label and the name of the file have the commit.
     let release = provision_base::version::release(version);
     [
         format!("localhost/holdfast:{release}"),
         format!("localhost/holdfast/etcd:v{etcd_version}-holdfast.{release}"),
-        format!("localhost/holdfast/etcd:v{FORMER_ETCD_VERSION}-holdfast.{release}"),
     ]
 }
 

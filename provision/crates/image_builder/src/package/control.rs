@@ -68,15 +68,12 @@ pub(super) fn builder_control(facts: &ControlFields<'_>) -> String {
         "arm64" => &BAKE_DEPS_ARM64[..],
         _ => &BAKE_DEPS_AMD64,
     });
-    // Earlier versions shipped the builder's manual pages in the host package, so this package declares `Replaces:
-    // holdfast`.
     format!(
         "\
 Package: {PACKAGE}
 {facts}Depends: {depends}
 Recommends: {recommends}
 Suggests: etcd-client, ovmf
-Replaces: holdfast
 Section: admin
 Priority: optional
 Description: bakes and tests VM images with Holdfast

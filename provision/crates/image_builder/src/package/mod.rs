@@ -39,8 +39,7 @@ pub(crate) struct BuiltPackages {
     /// The tarball in the layout of etcd's releases.
     #[serde(skip_serializing_if = "Option::is_none")]
     etcd_tarball: Option<String>,
-    /// The same under the name that it had in release 0.3.0.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// Always null.
     former_etcd_tarball: Option<String>,
     /// The archive with the container image.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -125,14 +124,6 @@ fn assemble(request: &PackageRequest, work: &Path) -> Result<Vec<Artifact>, Imag
             advice,
         );
     }
-    if request.format == PackageFormat::Release {
-        let former = tarball::build_in_etcd_layout(request, FORMER_ETCD_VERSION, work)?;
-        add(
-            |result| &mut result.former_etcd_tarball,
-            former,
-            ", the same under its former name",
-        );
-    }
     let mut image = None;
     if wants(PackageFormat::Container) {
         let built = image.insert(container::build(request, version, work)?);
@@ -191,9 +182,6 @@ fn common_version(server: &Path, others: &[&Path]) -> Result<String, ImageError>
     }
     Ok(version)
 }
-
-/// The version of etcd that release 0.3.0 reported. Installers still have it in the tarball's name and the image's tag.
-const FORMER_ETCD_VERSION: &str = "3.7.4";
 
 /// The release of etcd that the server reports. Installers and operators compare it with the one that they requested.
 fn etcd_version(server: &Path) -> Result<String, ImageError> {
