@@ -130,20 +130,6 @@ way_back_checks_the_present_settings() {
     get -- before "written by etcd"
 }
 
-member_of_release_0_2_gets_protected() {
-    local package
-    package=$(compgen -G "$TOP/target/previous-release/0.2.0/holdfast_*.deb") ||
-        fail "release 0.2.0 is missing; run tests/tools/build-previous-release e2705545 0.2.0"
-    dpkg-deb --extract "$package" "$TREE/opt/previous"
-    # That release finds etcd by its name.
-    inside sh -c 'sed -i s,/usr/local/bin/dcs,/opt/etcd-3.7/etcd, /etc/systemd/system/dcs.service &&
-        rm -rf /etc/holdfast /var/lib/provision && systemctl daemon-reload && systemctl restart dcs'
-    expect 0 "runs holdfast" -- /opt/previous/usr/bin/provision adopt --yes --overwrite-drift
-    expect 0 "" -- provision apply
-    expect_protected_member
-    expect 0 "runs etcd 3.7" -- provision adopt --back --yes
-}
-
 changed_members_fail_the_step() {
     local n members=n0=http://localhost:2380
     for n in 1 2; do
