@@ -67,7 +67,7 @@ booted-image: image
 	@$(PROVISION) image start $(IMAGE) $(if $(SEED),--seed $(SEED))
 
 # $(call stop-guests,SUBCOMMAND,WHAT) uses the newest build, because an older one may lack the subcommand.
-stop-guests = program=$$(ls -t $(CARGO_TARGET_DIR)/{trial,release,debug}/provision 2>/dev/null | head -n 1 || true); \
+stop-guests = program=$$(ls -t $(CARGO_TARGET_DIR)/{release,debug}/provision 2>/dev/null | head -n 1 || true); \
     if [ -n "$$program" ]; then "$$program" image $(1); else echo "nothing is built, so no $(2) is running"; fi
 
 .PHONY: appliance-stop
@@ -171,11 +171,6 @@ image-on-debian-12: deps-bake
 	@$(PROVISION) image build --image target/image-update/debian-12 --out target/image-update --holdfast $(PROGRAMS)/holdfast
 
 ##@ Code
-
-# The former name of debug.
-ifeq ($(BUILD),trial)
-override BUILD := debug
-endif
 
 # The directories of each build. tests/tools/build.bash has the same ones.
 ifeq ($(BUILD),release)
@@ -389,29 +384,3 @@ help: ## List the main targets
 .PHONY: help-all
 help-all: ## List all targets
 	@$(call list-targets,99)
-
-# ---- Former target names. They keep working for existing scripts, but `make help-all` does not list them.
-
-.PHONY: trial release-pgo native-dist cross-dist etcdctl ready-short prepare-short prepare-all
-trial: debug
-release-pgo:
-	@$(MAKE) PGO=yes deb
-native-dist:
-	@$(MAKE) dist ARCH=
-cross-dist: dist
-etcdctl:
-	@tests/tools/install-etcd any-3.5
-ready-short: binaries
-prepare-short: compiler
-prepare-all: ready
-
-.PHONY: test-other-host test-selected-robustness test-bootstrap test-baked test-hosts-and-build-suites
-test-other-host:
-	@SUITE=$${SUITE:-trixie} $(MAKE) test-host
-test-selected-robustness:
-	@$(MAKE) test-robustness BRIEF=yes
-test-bootstrap: binaries
-	$(RUN_JOBS) $(CONTAINER_JOBS)
-test-baked: binaries
-	$(RUN_JOBS) $(IMAGE_JOBS)
-test-hosts-and-build-suites: test-hosts suites robustness

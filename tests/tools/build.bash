@@ -6,7 +6,7 @@ TOP=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../..")
 TARGET_DIR=$(cd "$TOP" && realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 
 case ${BUILD:-debug} in
-debug | trial)
+debug)
     PROGRAMS=$TARGET_DIR/debug
     IMAGES=$TOP/target/images-to-try
     ;;
