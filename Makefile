@@ -16,7 +16,8 @@ PGO ?=
 ##@ Main targets
 
 # The targets with which people try the product out use the debug build, unless the caller has set BUILD or PGO.
-QUICK_BUILD = $(if $(WITH_PGO)$(filter-out file,$(origin BUILD)),$(BUILD),debug)
+QUICK_BUILD = $(or $(CALLERS_BUILD),debug)
+CALLERS_BUILD = $(if $(WITH_PGO)$(filter-out file,$(origin BUILD)),$(BUILD))
 
 .PHONY: run
 run: compiler ## Start a development member with etcd's defaults
@@ -307,7 +308,7 @@ bench-all: bench ## Also benchmark failovers, large histories and a cluster with
 # Tools that could not be installed as packages on this host (packaging/tools/unpack-programs). The user's own tools come
 # first, except in tests, which need known versions.
 export PATH := $(PATH):$(CURDIR)/target/programs/bin
-test ready: export PATH := $(CURDIR)/target/programs/bin:$(PATH)
+test job ready: export PATH := $(CURDIR)/target/programs/bin:$(PATH)
 test-%: export PATH := $(CURDIR)/target/programs/bin:$(PATH)
 
 .PHONY: ready
@@ -355,19 +356,30 @@ clients: ## Install the clients that tests run, from PyPI and npm: target/client
 grpc-clients: ## Build h2spec and the Go and Java clients for the long tests: target/grpc-clients
 	@tests/tools/install-grpc-clients
 
-SUITES ?= common,e2e,kubernetes
 KUBERNETES ?= $(shell paste --serial --delimiters=, tests/kubernetes/releases)
 comma := ,
 
-.PHONY: suites robustness kube-apiserver
-suites:
-	@tests/tools/build-suites $(subst $(comma), ,$(SUITES))
-robustness:
-	@tests/tools/build-suites robustness
-kube-apiserver:
-	@for release in $(subst $(comma), ,$(KUBERNETES)); do tests/tools/build-kubernetes $$release; done
+##@ Single jobs
 
-include tests/aliases.mk
+# With SCENARIO=list or CHAIN=list, a script only prints names, and needs nothing.
+ONLY_NAMES := $(filter list,$(SCENARIO) $(CHAIN))
+# The setups of a job know only its own build and etcd.
+CALLERS_CHOICES := $(if $(CALLERS_BUILD),programs) $(if $(filter-out file,$(origin ETCD_RELEASE)),etcd-release)
+
+# Make exports the variables of its command line, such as SCENARIO. The scripts have their own use for this one.
+unexport NAME
+
+.PHONY: job
+job: runner $(if $(ONLY_NAMES)$(filter yes,$(LIST)),,$(CALLERS_CHOICES)) ## Run the job NAME of tests/jobs.toml in the terminal; your variables override its own
+	@$(if $(CALLERS_BUILD),BUILD=$(BUILD) CALLERS_BUILD=$(BUILD)) $(RUNNER) --job='$(NAME)' $(if $(ONLY_NAMES),--no-setups)
+
+.PHONY: test-reproducible
+test-reproducible: ## Bake the single-node image and its base again, and check that the files are identical
+	@$(MAKE) job NAME=image-reproducible BUILD=$(BUILD)
+
+.PHONY: test-code
+test-code: binaries ## Run the Rust tests of all tiers
+	@$(RUNNER) release --all-tiers --rust-only $(TESTS)
 
 ##@ Help
 

@@ -43,7 +43,7 @@ jobs:
           make site KEY="$KEY" URL="$URL"
       # The release tier leaves this out, because it needs Ubuntu's archive.
       - name: Set up a host with Ubuntu 24.04
-        run: make BUILD=published test-host SUITE=noble
+        run: make job NAME=host-bookworm BUILD=published SUITE=noble
       - name: Keep the directory
         uses: actions/upload-artifact@v7
         with:

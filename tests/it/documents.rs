@@ -383,10 +383,11 @@ fn is_variable_char(letter: char) -> bool {
 }
 
 fn check_make(arguments: &[String]) -> Result<(), String> {
-    let read = |path| fs::read_to_string(checkout().join(path)).expect("a Makefile");
-    let makefile = ["Makefile", "tests/aliases.mk"].map(read).concat();
+    let read = |path| fs::read_to_string(checkout().join(path)).expect("a file of the checkout");
+    let (makefile, jobs) = (read("Makefile"), read("tests/jobs.toml"));
     for argument in arguments {
         let found = match argument.split_once('=') {
+            Some(("NAME", job)) => jobs.contains(&format!("name = \"{job}\"")),
             Some((variable, _)) => has_word(&makefile, variable),
             None => makefile.lines().any(|line| line.starts_with(&format!("{argument}:"))),
         };

@@ -2,7 +2,7 @@
 //! response, every error and all watch events must be the same.
 //!
 //! `TEST_WORLDS` sets the number of pairs of servers, each of which gets 4,000 requests. By default, there is one
-//! pair for each selected release of etcd; `make soak` runs hundreds more.
+//! pair for each selected release of etcd; the job `soak` runs more.
 
 use std::collections::HashSet;
 

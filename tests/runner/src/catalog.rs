@@ -9,7 +9,7 @@ use clap::ValueEnum;
 use serde::Deserialize;
 
 use crate::Result;
-use crate::commands::CommandEntry;
+use crate::commands::{CommandEntry, Precedence};
 use crate::estimates::Estimates;
 use crate::results::Cost;
 use crate::rust_tests::{self, RustTest};
@@ -126,18 +126,17 @@ pub(crate) fn load(artifacts: &Path, estimates: &Estimates) -> Result<Vec<Job>> 
     Ok(jobs)
 }
 
-/// Returns the job of a make target, and all setups. The Rust tests need not be built for this.
-pub(crate) fn load_alias(name: &str) -> Result<(Job, Vec<Job>)> {
-    parse_file(|text| {
-        let file: JobsFile = toml::from_str(text)?;
-        let mut jobs = file.setups()?;
-        jobs.extend(file.job.iter().filter_map(CommandEntry::alias));
-        check_names(&jobs)?;
+/// Returns the command with this name, and the others. The Rust tests need not be built for this.
+pub(crate) fn load_for_terminal(name: &str) -> Result<(Job, Vec<Job>)> {
+    let mut jobs = parse_file(|text| toml::from_str::<JobsFile>(text)?.commands(Precedence::Caller))?;
+    check_names(&jobs)?;
 
-        let (setups, aliases): (Vec<Job>, Vec<Job>) = jobs.into_iter().partition(|job| job.kind == Kind::Setup);
-        let alias = aliases.into_iter().find(|alias| alias.name == name);
-        Ok((alias.ok_or_else(|| format!("no job has the alias {name}"))?, setups))
-    })
+    let Some(index) = jobs.iter().position(|job| job.name == name) else {
+        let tests = jobs.iter().filter(|job| job.kind != Kind::Setup);
+        let names: Vec<&str> = tests.map(|job| job.name.as_str()).collect();
+        return Err(format!("there is no job {name:?}; set NAME to one of: {}", names.join(" ")).into());
+    };
+    Ok((jobs.remove(index), jobs))
 }
 
 fn parse_file<T>(parser: impl FnOnce(&str) -> Result<T>) -> Result<T> {
@@ -149,10 +148,7 @@ fn parse(text: &str, tests: Vec<RustTest>) -> Result<Vec<Job>> {
     let file: JobsFile = toml::from_str(text)?;
     file.rust.check_groups(&tests)?;
 
-    let mut jobs = file.setups()?;
-    for entry in &file.job {
-        jobs.extend(entry.tests()?);
-    }
+    let mut jobs = file.commands(Precedence::Entry)?;
     for test in tests {
         jobs.push(file.rust.job_for(test)?);
     }
@@ -161,12 +157,16 @@ fn parse(text: &str, tests: Vec<RustTest>) -> Result<Vec<Job>> {
 }
 
 impl JobsFile {
-    fn setups(&self) -> Result<Vec<Job>> {
-        let mut setups = Vec::new();
+    /// The setups, and then the jobs.
+    fn commands(&self, precedence: Precedence) -> Result<Vec<Job>> {
+        let mut jobs = Vec::new();
         for entry in &self.setup {
-            setups.extend(entry.setups()?);
+            jobs.extend(entry.setups()?);
         }
-        Ok(setups)
+        for entry in &self.job {
+            jobs.extend(entry.tests(precedence)?);
+        }
+        Ok(jobs)
     }
 }
 

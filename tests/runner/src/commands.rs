@@ -23,7 +23,6 @@ pub(crate) struct CommandEntry {
     cold_minutes: Option<f64>,
     #[serde(default)]
     variants: Vec<Variant>,
-    alias: Option<Alias>,
 }
 
 #[derive(Default, Deserialize)]
@@ -36,56 +35,51 @@ struct Variant {
     timeout_minutes: Option<f64>,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Alias {
-    name: String,
-    needs: Vec<String>,
+/// Which value counts if both the caller's environment and an entry's `env` set a variable.
+#[derive(Clone, Copy)]
+pub(crate) enum Precedence {
+    Entry,
+    Caller,
 }
 
 impl CommandEntry {
     pub(crate) fn setups(&self) -> Result<Vec<Job>> {
-        if self.tier.is_some() || self.alias.is_some() {
-            return Err(format!("the setup `{}` cannot have a tier or an alias", self.command).into());
+        if self.tier.is_some() {
+            return Err(format!("the setup `{}` cannot have a tier", self.command).into());
         }
-        self.expand(Kind::Setup)
+        self.expand(Kind::Setup, Precedence::Entry)
     }
 
-    pub(crate) fn tests(&self) -> Result<Vec<Job>> {
-        self.expand(self.test_kind())
+    pub(crate) fn tests(&self, precedence: Precedence) -> Result<Vec<Job>> {
+        self.expand(Kind::Command(self.tier.unwrap_or(Tier::Release)), precedence)
     }
 
-    /// The job that the entry's make target runs.
-    pub(crate) fn alias(&self) -> Option<Job> {
-        let alias = self.alias.as_ref()?;
-        Some(Job {
-            needs: alias.needs.clone(),
-            ..shell_job(&alias.name, self.test_kind(), &self.command)
-        })
-    }
-
-    fn test_kind(&self) -> Kind {
-        Kind::Command(self.tier.unwrap_or(Tier::Release))
-    }
-
-    fn expand(&self, kind: Kind) -> Result<Vec<Job>> {
+    fn expand(&self, kind: Kind, precedence: Precedence) -> Result<Vec<Job>> {
         match (&self.name, self.variants.as_slice()) {
             (Some(name), []) => {
                 let only = Variant {
                     name: name.clone(),
                     ..Variant::default()
                 };
-                Ok(vec![self.job(&only, kind)?])
+                Ok(vec![self.job(&only, kind, precedence)?])
             }
-            (None, [_, ..]) => self.variants.iter().map(|variant| self.job(variant, kind)).collect(),
+            (None, [_, ..]) => self
+                .variants
+                .iter()
+                .map(|variant| self.job(variant, kind, precedence))
+                .collect(),
             _ => Err(format!("`{}` needs either a name or variants", self.command).into()),
         }
     }
 
-    fn job(&self, variant: &Variant, kind: Kind) -> Result<Job> {
+    fn job(&self, variant: &Variant, kind: Kind, precedence: Precedence) -> Result<Job> {
         // The variant's variables come last, so that they override those of the entry.
         let assignments = self.env.iter().chain(&variant.env);
         let mut lines: Vec<String> = assignments.map(|env| format!("export {env}")).collect();
+        if let Precedence::Caller = precedence {
+            lines.insert(0, "of_caller=$(export -p)".to_owned());
+            lines.push("eval \"$of_caller\"".to_owned());
+        }
         lines.push(self.command.clone());
 
         let timeout = catalog::timeout(&variant.name, variant.timeout_minutes.unwrap_or(self.timeout_minutes))?;
@@ -97,23 +91,17 @@ impl CommandEntry {
         let unmeasured_time = if kind == Kind::Setup { cold_time } else { timeout };
 
         Ok(Job {
+            name: variant.name.clone(),
+            kind,
+            program: "bash".into(),
+            arguments: ["-euo", "pipefail", "-c", &lines.join("\n")].map(str::to_owned).into(),
+            directory: ".".into(),
             needs: [&self.needs[..], &variant.needs].concat(),
             is_exclusive: self.exclusive,
             timeout,
             cold_time,
             estimate: Cost::busy_for(unmeasured_time),
-            ..shell_job(&variant.name, kind, &lines.join("\n"))
+            sources: String::new(),
         })
-    }
-}
-
-fn shell_job(name: &str, kind: Kind, script: &str) -> Job {
-    Job {
-        name: name.to_owned(),
-        kind,
-        program: "bash".into(),
-        arguments: ["-euo", "pipefail", "-c", script].map(str::to_owned).into(),
-        directory: ".".into(),
-        ..Job::default()
     }
 }

@@ -6,7 +6,6 @@
 
 #![expect(clippy::print_stdout, reason = "the report is this program's output")]
 
-mod alias;
 mod catalog;
 mod commands;
 mod concurrency;
@@ -19,6 +18,7 @@ mod run;
 mod rust_tests;
 mod selection;
 mod sources;
+mod terminal;
 
 use std::num::{NonZeroU16, NonZeroUsize};
 use std::path::PathBuf;
@@ -61,11 +61,11 @@ struct Options {
     /// Copy the times of the last runs to tests/estimates.tsv, instead of running anything
     #[arg(long)]
     update_table: bool,
-    /// Run the job with this alias in the terminal, instead of a tier
+    /// Run the job with this name in the terminal, instead of a tier
     #[arg(long, conflicts_with_all = ["tier", "minutes", "setups_only", "update_table"])]
-    alias: Option<String>,
-    /// Leave out the setups of the alias
-    #[arg(long, requires = "alias")]
+    job: Option<String>,
+    /// Leave out the setups of that job
+    #[arg(long, requires = "job")]
     no_setups: bool,
 }
 
@@ -78,8 +78,8 @@ async fn main() -> ExitCode {
 }
 
 async fn run(options: &Options) -> Result<ExitCode> {
-    if let Some(name) = &options.alias {
-        return alias::run(name, options);
+    if let Some(name) = &options.job {
+        return terminal::run(name, options);
     }
 
     let tier = options.selection.tier;

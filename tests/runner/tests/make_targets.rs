@@ -62,7 +62,7 @@ fn machine_that_cannot_bake_is_referred_to_make_run() {
 
 #[test]
 fn own_packer_and_qemu_are_used_except_in_tests() {
-    for (target, expected) in [("image", "with Packer v1.15.1"), ("test-host", "with Packer v1.6.6")] {
+    for (target, expected) in [("image", "with Packer v1.15.1"), ("job", "with Packer v1.6.6")] {
         let printed = make(target, "packer qemu-system-x86", QEMU_PLUGIN);
         assert!(printed.contains(expected), "{target}: {printed}");
     }
@@ -85,26 +85,11 @@ fn server_and_builder_select_only_the_empty_example() {
     }
 }
 
-#[test]
-fn every_alias_has_a_job() {
-    let makefile = std::fs::read_to_string("../aliases.mk").expect("the aliases");
-    let makefile = makefile.replace("\\\n", "");
-    let aliases = makefile.lines().find_map(|line| line.strip_prefix("ALIASES := "));
-    for alias in aliases.expect("a list").split_whitespace() {
-        let output = Command::new(env!("CARGO_BIN_EXE_test-runner"))
-            .args(["--artifacts=/dev/null", "--list", "--alias", alias])
-            .current_dir("../..")
-            .output()
-            .expect("it runs");
-        assert!(output.status.success(), "{output:?}");
-    }
-}
-
 /// A checkout after `make dist`, whose stand-ins compile nothing and pack one file.
 const BUILT_DIST: &str = r#"
     program() { printf '#!/bin/sh\n%s\n' "$2" >"$1" && chmod +x "$1"; }
     mkdir -p docs packaging/tools provision/tests server tests/tools target/dist target/portable/amd64/release
-    for file in Makefile tests/aliases.mk tests/tools/hash-product tests/tools/is-current; do cp "$CHECKOUT/$file" $file; done
+    for file in Makefile tests/tools/hash-product tests/tools/is-current; do cp "$CHECKOUT/$file" $file; done
     cp "$CHECKOUT"/packaging/tools/build-dist "$CHECKOUT"/packaging/tools/write-packages packaging/tools
     ln -s amd64 target/portable/arm64
     program packaging/tools/with-toolchain 'eval "$DURING_BUILD"'

@@ -269,12 +269,11 @@ fn time_of_a_warm_run_is_not_taken_for_a_cold_one() {
 
 const DEPLOY: &str = "
 [[job]]
-command = 'echo ${BUILD:-own} ${CHAIN:-all} | tee -a target/ran; [ ! -e broken ]'
+command = 'echo $BUILD $CHAIN | tee -a target/ran; [ ! -e broken ]'
 env = 'BUILD=published CHAIN=guide'
 needs = ['dist']
 exclusive = true
 timeout_minutes = 5
-alias = { name = 'test-deploy', needs = ['etcd'] }
 variants = [{ name = 'guide' }, { name = 'adopt', env = 'CHAIN=adopt', needs = ['etcd'] }]
 ";
 
@@ -294,20 +293,35 @@ fn variant_adds_its_variables_and_setups() {
 }
 
 #[test]
-fn alias_shows_the_output_and_records_no_result() {
+fn job_in_the_terminal_shows_its_output_and_records_no_result() {
     let checkout = checkout_with_deploy();
-    let output = checkout.check(&["--alias=test-deploy"], 0, &["etcd", "own all"]);
-    assert_eq!(output, "own all\n");
+    let output = checkout.check(&["--job=adopt"], 0, &["dist", "etcd", "published adopt"]);
+    assert_eq!(output, "published adopt\n");
     assert!(!checkout.0.path().join(RESULTS).exists());
-    checkout.check(&["--alias=test-deploy", "--no-setups"], 0, &["own all"]);
+    checkout.check(&["--job=adopt", "--no-setups"], 0, &["published adopt"]);
 }
 
 #[test]
-fn alias_fails_with_its_command_or_setup() {
+fn variables_of_the_caller_override_those_of_a_job_only_in_the_terminal() {
+    for (arguments, expected) in [
+        (["--job", "adopt"], "debug adopt"),
+        (["release", "adopt"], "published adopt"),
+    ] {
+        let checkout = checkout_with_deploy();
+        checkout.write("target/ran", "");
+        let mut runner = checkout.command(env!("CARGO_BIN_EXE_test-runner"));
+        runner.env("BUILD", "debug").arg("--artifacts=/dev/null");
+        assert!(runner.args(arguments).output().unwrap().status.success());
+        assert_eq!(checkout.read("target/ran").lines().last(), Some(expected));
+    }
+}
+
+#[test]
+fn job_in_the_terminal_fails_with_its_command_or_setup() {
     let checkout = checkout_with_deploy();
-    checkout.check(&["--alias=typo"], 2, &[]);
+    assert!(checkout.check(&["--job=typo"], 2, &[]).contains("one of: guide adopt"));
     checkout.write("broken", "");
-    checkout.check(&["--alias=test-deploy"], 1, &["etcd", "own all"]);
+    checkout.check(&["--job=adopt"], 1, &["dist", "etcd", "published adopt"]);
     checkout.write("offline", "");
-    checkout.check(&["--alias=test-deploy"], 2, &["etcd"]);
+    checkout.check(&["--job=adopt"], 2, &["dist", "etcd"]);
 }

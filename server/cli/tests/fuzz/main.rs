@@ -4,7 +4,7 @@
 //! Formats with a checksum are tested twice: once as mutated, and once with a corrected checksum, so that the input
 //! passes the checksum test and reaches the decoder.
 //!
-//! `FUZZ_SECONDS` is the time for all targets together, `FUZZ_SEED` the initial seed; `make fuzz` sets both. Every
+//! `FUZZ_SECONDS` is the time for all targets together, `FUZZ_SEED` the initial seed; the job `fuzz` sets both. Every
 //! failure names the seed of its input: `FUZZ_INPUT` with that number runs this input alone. `FUZZ_TARGET` selects
 //! the targets whose names contain it.
 

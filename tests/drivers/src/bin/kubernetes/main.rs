@@ -1,7 +1,7 @@
 //! Runs a real kube-apiserver on holdfast, while objects are written and members are killed, restarted, and replaced by
 //! real etcd on the same data and back.
 //!
-//!     make test-kubernetes
+//!     make job NAME=kubernetes-newest BUILD=debug
 //!     make bench-kubernetes
 //!
 //! With `--compare` no faults are injected: the same writes go to holdfast and to etcd in turn, and their CPU times are

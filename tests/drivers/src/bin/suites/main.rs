@@ -1,7 +1,7 @@
 //! Runs the test suites of etcd and Kubernetes with `holdfast` in etcd's place. Each test runs separately, with a time
 //! limit and its own network; several run in parallel.
 //!
-//!     make test-suites SUITES=common,e2e,kubernetes TESTS=Lease
+//!     make job NAME=suites-common BUILD=debug TESTS=Lease
 //!
 //! `tests/tools/build-suites` builds them. `tests/suites/expected-failures` lists the tests that are expected to fail,
 //! with the reasons; if a listed test passes or no suite has it, the run fails.

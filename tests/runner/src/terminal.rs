@@ -1,4 +1,4 @@
-//! Runs a make target such as `test-deploy`: its setups and then its command, one after the other, in the terminal.
+//! `make job`: runs the setups of one job and then its command, one after the other, in the terminal.
 //!
 //! The caller's variables decide what is tested and for how long. So there is no timeout, and no result is recorded.
 
@@ -9,16 +9,16 @@ use crate::catalog::{self, Job};
 use crate::{Options, Result, selection};
 
 pub(crate) fn run(name: &str, options: &Options) -> Result<ExitCode> {
-    let (alias, all_setups) = catalog::load_alias(name)?;
+    let (job, others) = catalog::load_for_terminal(name)?;
     let setups = if options.no_setups {
         Vec::new()
     } else {
-        selection::setups_of(&all_setups, &[&alias])
+        selection::setups_of(&others, &[&job])
     };
 
     if options.list {
-        for job in setups.into_iter().chain([&alias]) {
-            println!("{}", job.name);
+        for step in setups.into_iter().chain([&job]) {
+            println!("{}", step.name);
         }
         return Ok(ExitCode::SUCCESS);
     }
@@ -30,7 +30,7 @@ pub(crate) fn run(name: &str, options: &Options) -> Result<ExitCode> {
     }
 
     // The command replaces this process, so that make waits for it to remove its containers after Ctrl-C.
-    Err(command(&alias).exec().into())
+    Err(command(&job).exec().into())
 }
 
 fn command(job: &Job) -> Command {
