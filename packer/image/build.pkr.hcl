@@ -221,7 +221,7 @@ variable "image_name" {
 
 variable "provision_file" {
   type        = string
-  description = "The configuration that the provisioner applies in the guest; by default the image's provision.toml."
+  description = "Settings that add to those of the image, in place of a provision.toml beside its description."
   default     = ""
   validation {
     condition     = var.provision_file == "" || try(fileexists(abspath(var.provision_file)), false)

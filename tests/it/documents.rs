@@ -465,7 +465,8 @@ fn tree() -> &'static [PathBuf] {
 
 #[test]
 fn documented_configurations_are_accepted() {
-    let image = checkout().join("images/cluster/provision.toml");
+    let image = fs::read_to_string(checkout().join("images/cluster/image.toml")).expect("a description");
+    let (_, image) = image.split_once("[settings]").expect("settings");
     let mut seen = 0;
     for page in pages() {
         for block in page.blocks.iter().filter(|block| block.language == "toml") {
@@ -496,7 +497,7 @@ fn documented_configurations_are_accepted() {
                 // This file overrides the configuration of the image, and the host gets its name separately.
                 let of_image = root.path().join("usr/lib/holdfast/provision.d");
                 fs::create_dir_all(&of_image).expect("made");
-                fs::copy(&image, of_image.join("10-image.toml")).expect("copied");
+                fs::write(of_image.join("10-image.toml"), image).expect("written");
                 let name = "[node]\nname = \"n1\"\n";
                 fs::write(of_host.join("60-name.toml"), name).expect("written");
             }

@@ -76,18 +76,28 @@ fn settings_add_to_the_parent_and_are_listed_without_secrets() {
 }
 
 #[test]
-fn replacing_file_is_baked_as_it_is_and_each_dropped_protection_is_named() {
-    let own = "listen.client = ['http://0.0.0.0:2379']\nprofile = 'dev'";
-    let files = [("image.toml", &*like_cluster("")), ("provision.toml", own)];
-    let said = [
-        "(cluster.mode)",
-        "turns off TLS (tls.mode)",
-        "does not start unless its seed changes this",
-        "(profile)",
-        "under [settings] in image.toml",
-    ];
-    check(&files, 0, &said, &[]);
-    assert_eq!(stage(&files).2, own);
+fn every_source_of_settings_keeps_the_tls_of_the_parent() {
+    let own = "storage.quota = '1GiB'";
+    let (_, _, expected) = stage(&[("image.toml", &like_cluster(&format!("[settings]\n{own}")))]);
+    assert!(expected.contains("mode = \"cluster-ca\""), "{expected}");
+
+    for (image, name) in [
+        (like_cluster(""), "provision.toml"),
+        (with_file("/etc/holdfast/provision.toml"), "own"),
+    ] {
+        let files = [("image.toml", image.as_str()), (name, own)];
+        let listed = format!("storage.quota = \"1GiB\"  # store/{name}");
+        check(&files, 0, &[&listed], &["warn", "file /etc"]);
+        assert_eq!(stage(&files).2, expected);
+    }
+}
+
+#[test]
+fn open_listener_that_nobody_has_accepted_is_named() {
+    let image = "name = 'store'\nlike = 'single'\n[settings]\n\
+                 listen = { client = ['http://0.0.0.0:2379'], peer = ['http://127.0.0.1:2380'] }";
+    let said = ["does not start unless its seed changes this"];
+    check(&[("image.toml", image)], 0, &said, &[]);
 }
 
 #[test]

@@ -159,11 +159,9 @@ fn examples_and_generated_files_match_their_schemas() {
         }
     }
     for image in ["single", "cluster"] {
-        for (schema, name) in [("image.json", "image.toml"), ("provision.json", "provision.toml")] {
-            let path = format!("images/{image}/{name}");
-            let text = fs::read_to_string(checkout().join(&path)).expect("a file of the image");
-            documents.push((schema, path, text));
-        }
+        let path = format!("images/{image}/image.toml");
+        let text = fs::read_to_string(checkout().join(&path)).expect("a description");
+        documents.push(("image.json", path, text));
     }
     for (schema, arguments) in [
         ("provision.json", &["init-config"][..]),

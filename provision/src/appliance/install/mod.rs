@@ -17,10 +17,12 @@ use std::time::Duration;
 use clap::Args;
 use nix::sys::stat::{Mode, umask};
 use provision_base::config_file;
+use provision_base::config_layers::merged;
 use provision_base::subprocess::Subprocess;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
+use toml::Table;
 
 use self::settings::ImageSettings;
 use crate::command::confirm::prompt_yes_no;
@@ -36,10 +38,10 @@ use crate::paths;
 use crate::setup;
 use crate::setup::plan::Goal;
 
-/// The configurations of the released images.
+/// The descriptions of the released images. Each is the parent of the next.
 const BUILT_IN: [(&str, &str); 2] = [
-    ("single", include_str!("../../../../images/single/provision.toml")),
-    ("cluster", include_str!("../../../../images/cluster/provision.toml")),
+    ("single", include_str!("../../../../images/single/image.toml")),
+    ("cluster", include_str!("../../../../images/cluster/image.toml")),
 ];
 const DEFAULT_NAME: &str = "holdfast";
 /// The build's seed may upgrade all packages.
@@ -60,24 +62,20 @@ pub(crate) struct InstallArguments {
 }
 
 impl InstallArguments {
-    fn built_in(&self) -> Option<(&'static str, &'static str)> {
-        BUILT_IN
-            .into_iter()
-            .find(|(name, _)| self.configuration.as_os_str() == *name)
-    }
-
     fn image_name(&self) -> String {
-        match (&self.name, self.built_in()) {
-            (Some(name), _) => name.clone(),
-            (None, Some((kind, _))) => format!("{DEFAULT_NAME}-{kind}"),
-            (None, None) => DEFAULT_NAME.to_owned(),
+        match &self.name {
+            Some(name) => name.clone(),
+            None if built_in_settings(&self.configuration).is_some() => {
+                format!("{DEFAULT_NAME}-{}", self.configuration.display())
+            }
+            None => DEFAULT_NAME.to_owned(),
         }
     }
 
     fn read_settings(&self) -> Result<ImageSettings, CommandError> {
         let name = self.configuration.display().to_string();
-        let bytes = match self.built_in() {
-            Some((_, text)) => text.into(),
+        let bytes = match built_in_settings(&self.configuration) {
+            Some(text) => text.into(),
             None => config_file::read(&self.configuration).map_err(|error| {
                 CommandError::bad_configuration(format!("cannot read the configuration {name}: {error}"))
                     .hint(Hint::text("name single, cluster, or a provision.toml in this guest"))
@@ -86,6 +84,20 @@ impl InstallArguments {
         let text = config::text(&ConfigSource::File(name.clone()), &bytes)?;
         ImageSettings::new(&own_tree(), name, text.to_owned())
     }
+}
+
+/// The settings of the released image `name`, with those that it inherits.
+fn built_in_settings(name: &Path) -> Option<String> {
+    let mut all = Table::new();
+    for (image, text) in BUILT_IN {
+        let description: Table = text.parse().expect("a released description is valid");
+        let settings = description["settings"].as_table().expect("it has settings");
+        all = merged(all, settings.clone());
+        if name.as_os_str() == image {
+            return Some(all.to_string());
+        }
+    }
+    None
 }
 
 /// Shells source `/etc/os-release`, so the name must need no quotes.

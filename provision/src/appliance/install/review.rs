@@ -13,10 +13,10 @@ use serde_json::json;
 use super::{image_files, replaced_files};
 use crate::cluster_file::listeners::{KEYS_OF_CLUSTER_FILE, is_default_of_cluster_file};
 use crate::command::CommandError;
-use crate::config::{AdvertisedUrl, CheckId, Cluster, HttpUrl, Profile, Spec, StartMode, exposure, protection};
+use crate::config::{AdvertisedUrl, CheckId, Cluster, HttpUrl, Spec, StartMode, exposure};
 use crate::exit_code::Exit;
 use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
-use crate::invocation::prepare::{Configuration, PreparedTarget, WhenMissing, configuration, prepare};
+use crate::invocation::prepare::{Configuration, PreparedTarget, WhenMissing, prepare};
 use crate::output::{Output, StepStatus};
 use crate::setup::confirm::show_warnings;
 use crate::setup::observe::server_check;
@@ -27,9 +27,6 @@ pub(crate) struct ReviewArguments {
     /// A scratch directory with the image's files
     #[arg(value_name = "TREE")]
     tree: PathBuf,
-    /// The same for the parent, if the image replaces the parent's configuration
-    #[arg(long, value_name = "TREE")]
-    parent: Option<PathBuf>,
     /// The image's server, which validates its flags
     #[arg(long, value_name = "FILE")]
     server: Option<PathBuf>,
@@ -50,16 +47,6 @@ pub(crate) fn run(arguments: &ReviewArguments, output: &Output) -> Result<Exit, 
         check_server_flags(spec, server, output)?;
     }
 
-    let parent = arguments.parent.as_deref();
-    let parent = parent.map(|tree| configuration(&in_tree(tree), WhenMissing::Defaults));
-    match parent.transpose() {
-        Ok(None) => {}
-        Ok(Some(parent)) => warn_about_dropped(&dropped_protections(&parent.spec, spec), output),
-        Err(error) => {
-            let text = format!("the parent's configuration is invalid, so the image may lack its protections: {error}");
-            log_warning(&text, output);
-        }
-    }
     warn(&image, output)?;
     for text in replaced_files::hidden_units(&image) {
         log_warning(&text, output);
@@ -158,44 +145,6 @@ fn keys_for_cluster_file(configuration: &Configuration) -> impl Iterator<Item = 
     };
     // A seed's token is valid only for the names in the cluster's file.
     KEYS_OF_CLUSTER_FILE.into_iter().chain(["tls.names"]).filter(differs)
-}
-
-fn warn_about_dropped(dropped: &[String], output: &Output) {
-    if dropped.is_empty() {
-        return;
-    }
-    for effect in dropped {
-        log_warning(&format!("unlike its parent, the image {effect}"), output);
-    }
-    log_warning(
-        "a provision.toml replaces all settings of the parent. To keep them, delete it, and write your own under \
-         [settings] in image.toml",
-        output,
-    );
-}
-
-/// What protects the hosts of `parent`, but not those of `image`.
-fn dropped_protections(parent: &Spec, image: &Spec) -> Vec<String> {
-    let mut dropped = Vec::new();
-    if parent.cluster == Cluster::Unset && image.cluster == Cluster::Single {
-        dropped.push("starts a single member on a host without a seed (cluster.mode)".to_owned());
-    }
-    dropped.extend(protection::losses(parent, image).iter().map(ToString::to_string));
-    if !parent.clients.is_empty() && image.clients.is_empty() {
-        dropped.push("has no users for applications (clients)".to_owned());
-    }
-    if parent.profile == Profile::Prod && image.profile != Profile::Prod {
-        dropped.push("starts on hosts that fail their checks (profile)".to_owned());
-    }
-    let optional = parent
-        .required_checks
-        .iter()
-        .filter(|check| !image.required_checks.contains(check));
-    dropped.extend(optional.map(|check| format!("does not require the check {} (preflight.require)", check.name())));
-    if parent.data_disk.is_some() && image.data_disk.is_none() {
-        dropped.push("starts without its data disk (node.data_disk)".to_owned());
-    }
-    dropped
 }
 
 fn settings(configuration: &Configuration) -> Vec<ReviewedSetting> {

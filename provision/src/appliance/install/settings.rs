@@ -147,6 +147,7 @@ fn host_file(all: &Table, layer_path: &str) -> Result<String, RenderError> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::{BUILT_IN, built_in_settings};
     use super::*;
     use crate::config::{Spec, parse, parse_layers};
     use crate::invocation::arguments::ConfigVersion;
@@ -175,7 +176,7 @@ mod tests {
         let with_clients = "[[clients]]\nname = 'web'\nwrite = [\"/web\\n/\"]\n";
         golden
             .map(|case| std::fs::read_to_string(case.expect("a case").path().join("config.toml")).expect("a file"))
-            .chain(super::super::BUILT_IN.map(|(_, text)| text.to_owned()))
+            .chain(BUILT_IN.map(|(name, _)| built_in_settings(name.as_ref()).expect("built in")))
             .chain([spelled_out, with_clients.to_owned()])
     }
 

@@ -310,9 +310,8 @@ fn units_need_only_mount_namespaces() {
 /// If the server of an image started automatically, two hosts would create two clusters.
 #[test]
 fn cluster_image_enables_no_unit_and_sets_no_initial_cluster() {
-    let text = std::fs::read_to_string(golden().join("../../../images/cluster/provision.toml"))
-        .expect("the image's configuration");
-    let desired = desired_for(&text);
+    let text = std::fs::read_to_string(golden().join("../../../images/cluster/image.toml")).expect("a description");
+    let desired = desired_for(text.split_once("[settings]").expect("settings").1);
     assert!(desired.units.iter().all(|unit| !unit.enabled));
     let cluster_env = content(&desired, paths::CLUSTER_FILE);
     assert!(

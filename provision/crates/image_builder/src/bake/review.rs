@@ -80,16 +80,9 @@ fn review_settings(
     server: &Path,
     scratch: &Path,
 ) -> Result<Vec<String>, ImageError> {
-    let configuration = &description.configuration;
     let mut tree = Tree::of_system(description, scratch.join("image"))?;
-    tree.add_sources(&configuration.sources)?;
-    let mut replaced = &configuration.replaced;
+    tree.add_sources(&description.configuration.sources)?;
     for (destination, source) in description.customization.files() {
-        // The guest installs this file over the configuration.
-        if destination == Path::new(CONFIG_FILE) {
-            tree.remove_sources(&configuration.sources)?;
-            replaced = &configuration.sources;
-        }
         tree.copy(&source, &destination)?;
     }
 
@@ -97,12 +90,6 @@ fn review_settings(
     command = command.arg(&tree.root);
     if server.is_file() {
         command = command.arg("--server").arg(absolute(server)?);
-    }
-    if !replaced.is_empty() {
-        let mut parent = Tree::of_system(description, scratch.join("parent"))?;
-        parent.add_sources(replaced)?;
-        command = command.arg("--parent").arg(&parent.root);
-        tree.names.extend(parent.names);
     }
     tree.read_review(command.run_unchecked()?)
 }
@@ -155,7 +142,7 @@ impl Tree {
     /// As in the finished image, the settings are the last of the defaults. Each source is a file of its own, so that a
     /// message names the right one.
     fn source_target(index: usize) -> PathBuf {
-        format!("{IMAGE_LAYERS}/~{index}.toml").into()
+        format!("{IMAGE_LAYERS}/~{index:02}.toml").into()
     }
 
     fn add_sources(&mut self, sources: &[Source]) -> Result<(), ImageError> {
@@ -165,18 +152,17 @@ impl Tree {
                 .canonicalize()
                 .unwrap_or_else(|_| source.path().to_owned());
             let path = relative(&path).display().to_string();
-            let name = match (source, path.split_once("/built-in/images/")) {
-                (Source::File(_), Some((_, built_in))) => format!("built-in {built_in}"),
-                (Source::File(_), None) => path,
-                (Source::Settings(..), _) => format!("{path} [settings]"),
+            let path = match path.split_once("/built-in/images/") {
+                Some((_, built_in)) => format!("built-in {built_in}"),
+                None => path,
+            };
+            let name = match source {
+                Source::File(_) => path,
+                Source::Settings(..) => format!("{path} [settings]"),
             };
             self.write(&Tree::source_target(index), &source.content()?, &name)?;
         }
         self.write(CONFIG_FILE.as_ref(), b"", "")
-    }
-
-    fn remove_sources(&self, sources: &[Source]) -> Result<(), ImageError> {
-        (0..sources.len()).try_for_each(|index| remove(&self.path(&Tree::source_target(index))))
     }
 
     fn copy(&mut self, source: &Path, target: &Path) -> Result<(), ImageError> {

@@ -52,7 +52,7 @@ pub(crate) struct StageArguments {
     /// The directory of the image description
     #[arg(long)]
     image: PathBuf,
-    /// Takes the place of a provision.toml beside the description
+    /// Further settings, in place of a provision.toml beside the description
     #[arg(long)]
     provision_file: Option<PathBuf>,
     /// The archive to write
@@ -119,7 +119,7 @@ fn read_description(arguments: &StageArguments) -> Result<ImageDescription, Imag
     };
 
     if let Some(file) = &arguments.provision_file {
-        description.configuration.replace(file, &description.dir);
+        description.configuration.add_variant(file, &description.dir);
     }
     review(&description, &provisioner, &server)?;
     Ok(description)

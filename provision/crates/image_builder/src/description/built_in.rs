@@ -18,19 +18,37 @@ pub(crate) const GENERATED_FILE: &str = "plugins.generated.pkr.hcl";
 /// Returns `named` if it exists. Otherwise extracts the built-in directory of that name below `store` and returns its
 /// path.
 pub(crate) fn resolve_dir(named: &Path, store: &Path) -> Result<PathBuf, ImageError> {
-    let is_built_in = files().any(|(path, _)| path.starts_with(named));
-    if named.exists() || !is_built_in {
+    if named.exists() || !is_built_in(named) {
         return Ok(named.to_owned());
     }
-    // Packer reads every file of a template, so none of another release may remain.
-    if named.starts_with("packer") {
-        remove(&store.join(named))?;
-    }
+    remove_leftovers(store, Path::new(""))?;
     // Extract everything, because descriptions refer to their siblings.
     for (path, content) in files() {
         write(&store.join(path), content)?;
     }
     Ok(store.join(named))
+}
+
+/// Removes the files that another release has extracted below `dir` of the store. Packer reads every file of a template,
+/// and a `provision.toml` beside an `image.toml` would add to its settings.
+fn remove_leftovers(store: &Path, dir: &Path) -> Result<(), ImageError> {
+    let stored = store.join(dir);
+    if !stored.is_dir() {
+        return Ok(());
+    }
+    for entry in fs::read_dir(&stored).map_err(file_error("list", &stored))? {
+        let path = dir.join(entry.map_err(file_error("list", &stored))?.file_name());
+        if is_built_in(&path) {
+            remove_leftovers(store, &path)?;
+        } else if !path.ends_with(GENERATED_FILE) {
+            remove(&store.join(path))?;
+        }
+    }
+    Ok(())
+}
+
+fn is_built_in(file_or_dir: &Path) -> bool {
+    files().any(|(path, _)| path.starts_with(file_or_dir))
 }
 
 /// Exports the built-in files whose paths start with `below`, for customisation. Returns the number of new files.
@@ -95,10 +113,12 @@ mod tests {
     #[test]
     fn built_in_description_works_without_a_checkout() {
         let store = tempfile::tempdir().expect("a temporary directory");
+        let leftover = store.path().join("images/cluster/provision.toml");
+        write(&leftover, b"").expect("it can be written");
         // Tests run in the directory of their crate, which has no `images` directory, so the built-in description is
         // used.
         let single = resolve_dir(Path::new("images/single"), store.path()).expect("it is built in");
-        assert!(single.starts_with(store.path()));
+        assert!(single.starts_with(store.path()) && !leftover.exists());
         let description = ImageDescription::read(&single, &single.join("..")).expect("it can be read");
         assert!(!description.system.overlay().expect("files").is_empty());
         let template = resolve_dir(Path::new("packer/image"), store.path()).expect("it is built in");

@@ -1,4 +1,4 @@
-//! The settings of an image: a `provision.toml`, and the tables `[settings]` that add to it.
+//! The settings of an image: a list of sources, each of which adds to those before it.
 
 use std::path::{Path, PathBuf};
 
@@ -8,9 +8,12 @@ use toml::Table;
 
 use crate::support::error::{ImageError, file_error};
 
+/// The file beside an `image.toml` that is a source because of its name.
+pub(crate) const FILE_BESIDE: &str = "provision.toml";
+
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Source {
-    /// A whole configuration. Only the first source can be one.
+    /// A file in the format of `provision.toml`.
     File(PathBuf),
     /// The table `[settings]` of this `image.toml`.
     Settings(PathBuf, Table),
@@ -20,8 +23,6 @@ pub(crate) enum Source {
 pub(crate) struct Configuration {
     /// Later sources override earlier ones, key by key.
     pub(crate) sources: Vec<Source>,
-    /// The sources that the image would have inherited without its `provision.toml`.
-    pub(crate) replaced: Vec<Source>,
 }
 
 impl Source {
@@ -48,16 +49,11 @@ impl Source {
 }
 
 impl Configuration {
-    /// Puts `file` in the place of all sources but the table `[settings]` of the image in `dir`.
-    pub(crate) fn replace(&mut self, file: &Path, dir: &Path) {
-        let is_own = |source: &Source| matches!(source, Source::Settings(path, _) if path.parent() == Some(dir));
-        let (own, replaced): (Vec<Source>, Vec<Source>) = self.sources.drain(..).partition(is_own);
-        self.sources = [vec![Source::File(file.to_owned())], own].concat();
-        self.replaced = replaced;
-    }
-
-    pub(crate) fn has_settings_table(&self) -> bool {
-        self.sources.iter().any(|source| matches!(source, Source::Settings(..)))
+    /// Adds `file` to all sources but the `provision.toml` in `dir`, whose place it takes.
+    pub(crate) fn add_variant(&mut self, file: &Path, dir: &Path) {
+        let beside = Source::File(dir.join(FILE_BESIDE));
+        self.sources.retain(|source| *source != beside);
+        self.sources.push(Source::File(file.to_owned()));
     }
 
     /// The one file that the guest gets. A `provision.toml` stays as it is unless something adds to it, because a script
@@ -81,71 +77,91 @@ mod tests {
     use super::*;
     use crate::description::ImageDescription;
 
-    /// Reads the image in the directory `own` among `files`.
-    fn read(files: &[(&str, &str)], then: impl FnOnce(&mut ImageDescription)) -> Result<Vec<u8>, ImageError> {
-        let dir = tempfile::tempdir().expect("a directory can be made");
-        for (name, text) in files {
-            let path = dir.path().join(name);
-            fs::create_dir_all(path.parent().expect("a directory")).expect("it can be made");
-            fs::write(path, text).expect("it can be written");
+    const SECURE: &str = "tls.mode = 'files'\nstorage.quota = '3GiB'";
+    const QUOTA: &str = "storage.quota = '1GiB'";
+
+    #[derive(Clone, Copy, Debug)]
+    enum Way {
+        Beside,
+        Copied,
+        Settings,
+    }
+    /// In the order in which they apply within one image.
+    const WAYS: [Way; 3] = [Way::Beside, Way::Copied, Way::Settings];
+
+    /// Writes an image into `dir`. `base` is its key `like` or `system`.
+    fn write_image(dir: &Path, base: &str, sources: &[(Way, &str)]) {
+        fs::create_dir_all(dir).expect("it can be made");
+        let write = |name: &str, text: &str| fs::write(dir.join(name), text).expect("it can be written");
+        let mut image = format!("name = 'image'\n{base}\n");
+        for (way, text) in sources {
+            match way {
+                Way::Beside => write("provision.toml", text),
+                Way::Copied => {
+                    write("copied", text);
+                    image += "[[files]]\nsource = 'copied'\ndestination = '/etc/holdfast/provision.toml'\n";
+                }
+                Way::Settings => image = format!("{image}[settings]\n{text}\n"),
+            }
         }
+        write("image.toml", &image);
+    }
+
+    fn read(dir: &Path) -> ImageDescription {
         let images = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../images");
-        let mut image = ImageDescription::read(&dir.path().join("own"), &images)?;
-        then(&mut image);
-        image.configuration.content()
+        ImageDescription::read(dir, &images).expect("valid")
     }
 
     #[track_caller]
-    fn check(files: &[(&str, &str)], then: impl FnOnce(&mut ImageDescription), expected: &str) {
-        let found: Table = toml::from_slice(&read(files, then).expect("valid")).expect("TOML");
-        assert_eq!(found, expected.parse().expect("TOML"));
-    }
-
-    const PARENT: [(&str, &str); 2] = [
-        (
-            "parent/image.toml",
-            "name = 'p'\nlike = 'single'\n[settings]\nstorage.compaction = { mode = 'revision', revisions = 9 }",
-        ),
-        ("parent/provision.toml", "tls.mode = 'files'\nstorage.quota = '3GiB'"),
-    ];
-    const OWN: (&str, &str) = (
-        "own/image.toml",
-        "name = 'o'\nlike = '../parent'\n[settings]\nstorage.quota = '1GiB'\nstorage.compaction.mode = 'off'",
-    );
-    const OWN_SETTINGS: &str = "storage = { quota = '1GiB', compaction = { mode = 'off' } }";
-
-    #[test]
-    fn settings_add_to_those_of_all_parents() {
-        let expected = format!("tls.mode = 'files'\n{OWN_SETTINGS}");
-        check(&[PARENT[0], PARENT[1], OWN], |_| {}, &expected);
+    fn check(image: &ImageDescription, expected: &str) {
+        let found: Table = toml::from_slice(&image.configuration.content().expect("valid")).expect("TOML");
+        assert_eq!(found, expected.parse().expect("TOML"), "{:?}", image.configuration);
+        // The guest would install such a file over the result.
+        assert!(image.customization.files.is_empty());
     }
 
     #[test]
-    fn whole_file_replaces_the_parents_but_not_the_own_settings() {
-        let expected = format!("profile = 'dev'\n{OWN_SETTINGS}");
-        let beside = ("own/provision.toml", "profile = 'dev'");
-        let has_replaced = |image: &mut ImageDescription| assert_eq!(image.configuration.replaced.len(), 2);
-        check(&[PARENT[0], PARENT[1], OWN, beside], has_replaced, &expected);
+    fn every_source_adds_to_every_source_of_the_parent() {
+        for of_parent in WAYS {
+            for of_child in WAYS {
+                let top = tempfile::tempdir().expect("a directory can be made");
+                let (parent, child) = (top.path().join("parent"), top.path().join("child"));
+                write_image(&parent, "system = 'debian-13'", &[(of_parent, SECURE)]);
+                write_image(&child, "like = '../parent'", &[(of_child, QUOTA)]);
+                let mut image = read(&child);
+                check(&image, &format!("tls.mode = 'files'\n{QUOTA}"));
 
-        let named = |image: &mut ImageDescription| image.configuration.replace(&image.dir.join("../x"), &image.dir);
-        check(&[PARENT[0], PARENT[1], OWN, ("x", beside.1)], named, &expected);
+                let variant = top.path().join("variant");
+                fs::write(&variant, "storage.quota = '2GiB'").expect("it can be written");
+                image.configuration.add_variant(&variant, &child);
+                check(&image, "tls.mode = 'files'\nstorage.quota = '2GiB'");
+            }
+        }
     }
 
     #[test]
-    fn file_without_additions_is_baked_as_it_is() {
+    fn sources_of_one_image_add_up_in_their_order_and_a_variant_leaves_out_the_file_beside() {
+        let dir = tempfile::tempdir().expect("a directory can be made");
+        let texts = ["a = 1\nb = 1\nc = 1", "b = 2\nc = 2", "c = 3"];
+        let sources = Vec::from_iter(WAYS.into_iter().zip(texts));
+        write_image(dir.path(), "system = 'debian-13'", &sources);
+        let mut image = read(dir.path());
+        check(&image, "a = 1\nb = 2\nc = 3");
+
+        let variant = dir.path().join("variant");
+        fs::write(&variant, "c = 4").expect("it can be written");
+        image.configuration.add_variant(&variant, dir.path());
+        check(&image, "b = 2\nc = 4");
+    }
+
+    #[test]
+    fn only_source_is_baked_as_it_is() {
+        let dir = tempfile::tempdir().expect("a directory can be made");
         let text = "# mine\nstorage.quota='1GiB'";
-        let files = [
-            ("own/image.toml", "name = 'o'\nlike = 'cluster'"),
-            ("own/provision.toml", text),
-        ];
-        assert_eq!(read(&files, |_| {}).expect("valid"), text.as_bytes());
-    }
-
-    #[test]
-    fn settings_that_an_added_file_would_overwrite_are_refused() {
-        let own = "name = 'o'\nlike = 'single'\nsettings.profile = 'dev'\n\
-                   files = [{ source = 'a', destination = '/etc/holdfast/provision.toml' }]";
-        let error = read(&[("own/image.toml", own), ("own/a", "")], |_| {}).expect_err("refused");
-        assert!(error.to_string().contains("[settings] would have no effect"), "{error}");
+        write_image(dir.path(), "system = 'debian-13'", &[(Way::Beside, text)]);
+        assert_eq!(
+            read(dir.path()).configuration.content().expect("valid"),
+            text.as_bytes()
+        );
     }
 }

@@ -23,7 +23,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::description::budget::{Budget, RawBudget};
-use crate::description::configuration::{Configuration, Source};
+use crate::description::configuration::{Configuration, FILE_BESIDE, Source};
 use crate::description::customization::Customization;
 use crate::description::customization::RawFile;
 use crate::description::mirror::Mirror;
@@ -155,15 +155,9 @@ impl ImageDescription {
     /// Reads the description of an image and of its base system. `images` has the descriptions of this release.
     pub(crate) fn read(dir: &Path, images: &Path) -> Result<Self, ImageError> {
         let image = Self::read_nested(dir, images, 0)?;
-        let invalid = |message: &str| ImageError::invalid(&dir.join("image.toml"), message);
         if image.configuration.sources.is_empty() {
-            return Err(invalid(
-                "needs a parent, a table [settings], or a provision.toml beside it",
-            ));
-        }
-        if image.configuration.has_settings_table() && image.customization.files.contains_key(CONFIG_FILE) {
-            let message = format!("[settings] would have no effect, because [[files]] replaces {CONFIG_FILE}");
-            return Err(invalid(&message).hint(Hint::text("move the content of that file into [settings]")));
+            let message = "needs a parent, a table [settings], or a provision.toml beside it";
+            return Err(ImageError::invalid(&dir.join("image.toml"), message));
         }
         Ok(image)
     }
@@ -215,19 +209,18 @@ impl ImageDescription {
             image.newer = Some(BaseSystem::read(&resolve(newer, dir, images))?);
         }
 
-        let whole_file = dir.join("provision.toml");
-        if whole_file.symlink_metadata().is_ok() {
-            image.configuration.replace(&whole_file, dir);
-            // The released cluster image differs from its parent on purpose.
-            if dir.canonicalize().ok() == images.join("cluster").canonicalize().ok() {
-                image.configuration.replaced.clear();
-            }
-        }
-        let settings = raw.settings.map(|table| Source::Settings(path.clone(), table));
-        image.configuration.sources.extend(settings);
-
-        let own = Customization::from_raw(dir, &raw.packages, &raw.files, raw.script.as_deref())
+        let mut own = Customization::from_raw(dir, &raw.packages, &raw.files, raw.script.as_deref())
             .map_err(|error| invalid(error.to_string()))?;
+
+        let sources = &mut image.configuration.sources;
+        let beside = dir.join(FILE_BESIDE);
+        if beside.symlink_metadata().is_ok() {
+            sources.push(Source::File(beside));
+        }
+        // As an added file, it would overwrite all other sources in the guest.
+        sources.extend(own.files.remove(CONFIG_FILE).map(|file| Source::File(file.source)));
+        sources.extend(raw.settings.map(|table| Source::Settings(path.clone(), table)));
+
         if let Some(budget) = &raw.budget {
             image.budget = Budget::from_raw(budget).map_err(invalid)?;
         } else if !own.is_empty() {
@@ -647,9 +640,5 @@ mod tests {
         assert_eq!(own.configuration, cluster.configuration);
         assert_eq!(own.checks().expect("readable"), cluster.checks().expect("readable"));
         assert_eq!(own.budget.file_bytes, None);
-
-        let own_file = dir.path().join("provision.toml");
-        fs::write(&own_file, "").expect("it can be written");
-        assert_eq!(read(dir.path()).configuration.sources, [Source::File(own_file)]);
     }
 }
