@@ -16,6 +16,8 @@ mod config;
 mod deploy;
 mod desired;
 mod diagnosis;
+#[cfg(test)]
+mod earlier_release_tests;
 mod existing_etcd;
 mod host;
 mod invocation;

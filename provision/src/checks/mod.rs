@@ -23,6 +23,8 @@ mod report;
 mod updates;
 
 pub(crate) use crate::host::clock::sync::{ClockSync, clock_offset, clock_sync};
+#[cfg(test)]
+pub(crate) use baseline::baseline;
 pub(crate) use data::{DataState, data_state, database_size, divergence, has_data};
 pub(crate) use evaluate::{
     QUOTA_ADVISED_MAX, class_for_requests, evaluate, fitting_quota, is_quota_too_low, sufficient_quota,

@@ -27,6 +27,9 @@ mod secrets;
 pub(crate) mod situation;
 mod starter;
 
+#[cfg(test)]
+pub(crate) use secrets::SecretsDir;
+
 provision_base::command_results! {
     results::DeploymentPlan => ["deploy"],
     results::DeployedCluster => ["deploy", "recover"],

@@ -131,6 +131,13 @@ impl S3Server {
         found
     }
 
+    /// Moves a directory of objects to the prefix of [`S3Server::section`].
+    pub(crate) fn import(&self, objects: &Path) {
+        let parent = self.dir.path().join(BUCKET).join("fleet");
+        std::fs::create_dir(&parent).expect("a directory");
+        std::fs::rename(objects, parent.join("one")).expect("moved");
+    }
+
     /// The section `backup.remote` for this store, with `more` keys.
     pub(crate) fn section(&self, credentials: &Path, more: &str) -> String {
         section(&format!("http://{}", self.address), credentials, more)
