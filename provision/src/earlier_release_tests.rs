@@ -216,6 +216,11 @@ fn settings_of_a_frozen_host_keep_their_meaning() {
                     assert_eq!(today.get(&variable), Some(&value), "{name}: {variable} in {path}");
                 }
             }
+
+            // Only root can read the state, and most jobs do not run as root.
+            let for_root = host.in_force().spec;
+            std::fs::write(host.path(paths::STATE_FILE), "unreadable").expect("written");
+            assert_eq!(host.in_force().spec, for_root, "{name}");
         }
     });
 }

@@ -150,12 +150,7 @@ pub(crate) fn applied_configuration(global: &GlobalArguments) -> Result<Option<C
 /// What is in force on a host that has no applied settings, and that a release up to 0.5.0 has set up: its edited files
 /// with the defaults of that release. `None` for any other host.
 pub(crate) fn presumed_configuration(global: &GlobalArguments) -> Result<Option<Configuration>, CommandError> {
-    // Not every account may read the state, and a damaged one is reported by the commands that change the host.
-    let root = global.root.as_deref().unwrap_or(Path::new("/"));
-    let state = RealHost::open(Some(root))
-        .ok()
-        .and_then(|host| recorded_state(&host).ok());
-    if state.is_none_or(|state| state.files.is_empty() || state.has_closed_defaults) {
+    if !has_former_defaults(global) {
         return Ok(None);
     }
 
@@ -168,7 +163,7 @@ pub(crate) fn presumed_configuration(global: &GlobalArguments) -> Result<Option<
     let mut all = [below.clone(), vec![main], read_drop_ins(global, paths::CONFIG_LAYERS)?].concat();
 
     // The parser reports a malformed file under its own name. The layer repeats the other settings, because the default
-    // of a bucket is not valid without them. A host of release 0.2.0 gets here, as it has no applied settings.
+    // of a bucket is not valid without them.
     all.retain(|layer| config::load::check_syntax(&layer.text).is_ok());
     let defaults = Layer {
         name: "the defaults of release 0.5.0".to_owned(),
@@ -176,6 +171,21 @@ pub(crate) fn presumed_configuration(global: &GlobalArguments) -> Result<Option<
     };
     below.insert(0, defaults);
     layered_above(global, below, name, text).map(Some)
+}
+
+fn has_former_defaults(global: &GlobalArguments) -> bool {
+    let root = global.root.as_deref().unwrap_or(Path::new("/"));
+    if let Ok(host) = RealHost::open(Some(root))
+        && let Ok(state) = recorded_state(&host)
+    {
+        return !state.files.is_empty() && !state.has_closed_defaults;
+    }
+
+    // The jobs run as the service user, who cannot read the state. Release 0.2.0 was the last one without applied
+    // settings, and also the last one whose server had no reload.
+    let unit = in_target(global, paths::UNIT_DIR).join(paths::SERVER_UNIT);
+    std::fs::read_to_string(unit)
+        .is_ok_and(|unit| unit.contains("\nExecStart=/usr/bin/holdfast\n") && !unit.contains("\nExecReload="))
 }
 
 /// The applied and the edited configuration, each read once, for a command that compares them.
