@@ -1,6 +1,4 @@
 //! The claims behind the word "Healthy", and the evidence that a host gathers for them.
-//!
-//! Like the rest of a host's report, the evidence may be read by another release.
 
 use std::net::IpAddr;
 
@@ -61,7 +59,7 @@ pub(crate) struct Evidence {
     /// The writes in the backups and the log archive that the member lacks, unless the operator has decided about them.
     pub(crate) other_store: Option<Observed<Option<Ahead>>>,
     /// What shows that the store also runs on another machine.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) clone_sign: Option<CloneSign>,
 }
 
@@ -75,13 +73,10 @@ pub(crate) struct Access {
     /// Those of the cluster's file that was deployed last, if the host has a record of it.
     pub(crate) deployed: Option<Vec<ManagedUser>>,
     /// Whether the host's settings ask for authentication even without applications.
-    #[serde(default)]
     pub(crate) requires_users: bool,
     /// Whether a port without TLS is kept for clients that have no user yet.
-    #[serde(default)]
     pub(crate) has_plain_port: bool,
     /// The revocations that the host has recorded outside the store.
-    #[serde(default)]
     pub(crate) revoked: crate::pki::RevokedUsers,
     /// The address in the files of these applications, if the host no longer has it.
     pub(crate) lost_address: Option<IpAddr>,

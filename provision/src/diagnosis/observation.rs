@@ -1,7 +1,6 @@
 //! The report of one host: everything that it knows about itself, its member and its cluster.
 //!
-//! Hosts send it to the operator's machine, which may run another release. So keys and values keep their names, and
-//! a part that release 0.3.0 does not send is empty.
+//! `status --json` prints it, so keys and values keep their names. Only a `provision` of the same release reads it back.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -34,7 +33,6 @@ pub(crate) type Observed<T> = Result<T, String>;
 const HIDDEN_PREFIX: &str = "(hidden)";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub(crate) struct Observation {
     pub(crate) condition: Condition,
     /// Whether the host has ever had a serving member.
@@ -150,7 +148,6 @@ pub(crate) struct MemberState {
     pub(crate) cluster_id: ClusterId,
     pub(crate) is_leader: bool,
     pub(crate) database_bytes: u64,
-    #[serde(default)]
     pub(crate) revision: Option<u64>,
 }
 
@@ -188,15 +185,12 @@ pub(crate) struct Response {
     pub(crate) read_error: Option<String>,
     /// The bytes that wait for its disk, if that is slow.
     pub(crate) slow_disk_bytes: Option<u64>,
-    /// Releases before 0.5.0 do not send it.
-    #[serde(default)]
     pub(crate) last_reclaim: ReclaimRecord,
     pub(crate) conditions: Conditions,
 }
 
 /// What only Holdfast's server reports. The fields mean the same as those of `ConditionsResponse`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub(crate) struct Conditions {
     /// Why they are unknown.
     pub(crate) error: Option<String>,
@@ -231,7 +225,6 @@ pub(crate) struct Budget {
 
 /// The settings of the host on which the rules depend.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub(crate) struct Settings {
     pub(crate) data_dir: String,
     pub(crate) quota_bytes: u64,
@@ -256,7 +249,6 @@ pub(crate) struct Unit {
 
 /// What may keep the server from serving.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub(crate) struct Obstacles {
     /// One of the server's ports, and the other process that listens on it.
     pub(crate) taken_port: Option<String>,
@@ -266,14 +258,13 @@ pub(crate) struct Obstacles {
     pub(crate) missing_peer_address: Option<IpAddr>,
     /// The server's directories with files that its user does not own.
     pub(crate) dirs_with_wrong_owner: Vec<String>,
-    /// The certificates and keys among `denied`, for releases before 0.5.0.
+    /// The certificates and keys among `denied`.
     pub(crate) unreadable_files: Vec<String>,
-    /// All that its user may not use, if that can be tested. Releases before 0.5.0 send only `unreadable_files`.
+    /// All that its user may not use, if that can be tested.
     pub(crate) denied: Vec<DeniedPath>,
     /// Whether a signal has suspended the server's process.
     pub(crate) is_suspended: bool,
     pub(crate) is_disk_unmounted: bool,
-    /// Releases before 0.5.0 record no file systems.
     pub(crate) missing_file_systems: Vec<MissingFileSystem>,
     /// Why these are unknown, although a directory is empty.
     pub(crate) file_system_error: Option<String>,
@@ -282,19 +273,15 @@ pub(crate) struct Obstacles {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Disk {
     pub(crate) dir: String,
-    #[serde(default)]
     pub(crate) mount_point: String,
     pub(crate) size: ByteSize,
     pub(crate) available: ByteSize,
     pub(crate) has_free_inodes: bool,
     /// The bytes that the server needs in addition to its present files.
-    #[serde(default)]
     pub(crate) server_growth: u64,
     /// The bytes of the server's share that `backup prune` would free.
-    #[serde(default)]
     pub(crate) prunable: u64,
     /// What takes the space, the largest part first.
-    #[serde(default)]
     pub(crate) parts: Vec<(String, ByteSize)>,
 }
 
@@ -341,10 +328,8 @@ pub(crate) struct Backups {
     pub(crate) failed_drill: Option<(u64, String)>,
     pub(crate) displacement: Option<Displacement>,
     /// The paths of the data that was set aside on the same disk.
-    #[serde(default)]
     pub(crate) set_aside: Vec<String>,
-    /// The paths of the backups whose metadata cannot be read, each with the cause. Absent before 0.6.0.
-    #[serde(default)]
+    /// The paths of the backups whose metadata cannot be read, each with the cause.
     pub(crate) unreadable: Vec<(String, String)>,
 }
 
@@ -358,7 +343,6 @@ pub(crate) struct Backup {
 
 /// The parts that take longer to gather. Each is empty if it is outside the `Scope`, or not configured.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub(crate) struct Extended {
     pub(crate) server_version: Option<String>,
     /// The installed version, if the server does not run it yet.
@@ -377,7 +361,7 @@ pub(crate) struct Extended {
     pub(crate) bucket: Option<Observed<String>>,
     /// What the log archive can restore, or why it is not current.
     pub(crate) archive: Option<Observed<String>>,
-    /// What the loss of the data's disk would cost, if no other member had the data. Absent before 0.6.0.
+    /// What the loss of the data's disk would cost, if no other member had the data.
     pub(crate) loss_without_members: Option<DiskLoss>,
     pub(crate) evidence: Option<Evidence>,
 }
@@ -394,14 +378,11 @@ pub(crate) struct Drift {
     pub(crate) first: String,
     /// Whether the operator has edited the configuration since it was applied.
     pub(crate) has_edits: bool,
-    /// The files and directories that are missing or differ. Releases before 0.5.0 send neither this key nor the next.
-    #[serde(default)]
+    /// The files and directories that are missing or differ.
     pub(crate) paths: Vec<String>,
     /// The command that restores them, if it needs no consent, applies no edit, and interrupts no client.
-    #[serde(default)]
     pub(crate) cure: Option<Cure>,
-    /// Why no command applies the configuration until it says whom the store lets in. Absent before 0.6.0.
-    #[serde(default)]
+    /// Why no command applies the configuration until it says whom the store lets in.
     pub(crate) open_choice: Option<OpenChoice>,
 }
 
