@@ -534,6 +534,18 @@ fn hosts_of_another_release_are_not_proven_and_keep_their_exit_code() {
 }
 
 #[test]
+fn failed_status_of_a_serving_host_is_a_finding() {
+    let mut situation = Hosts::healthy().seen_with_file(3);
+    situation.members[0].host_error = Some((Exit::Unhealthy, "an error".to_owned()));
+    check(
+        &situation,
+        Exit::Unhealthy,
+        "on a (an error)",
+        "Next, on a: provision status",
+    );
+}
+
+#[test]
 fn host_of_another_release_is_never_taken_for_lost() {
     let seen = [Condition::Serving, Condition::NoLeader, Condition::Unreachable];
     for own in [Condition::Serving, Condition::NoLeader, Condition::Stopped] {

@@ -98,9 +98,15 @@ impl Situation {
     }
 }
 
-/// The report of such a host is not read, so its own verdict has to do.
-pub(super) fn verdict_of_other_release(member: &Member) -> Option<Finding> {
-    let (_, (exit, message)) = member.other_release.as_ref().zip(member.host_error.as_ref())?;
+/// The failure of a host's own `status`, if that has left no report to judge.
+pub(super) fn own_verdict(member: &Member) -> Option<Finding> {
+    let (exit, message) = member.host_error.as_ref()?;
+
+    // Any other such host has a finding about its member, or about the access to it.
+    let serves_without_status = member.observation.is_some() && member.is_serving();
+    if member.other_release.is_none() && !serves_without_status {
+        return None;
+    }
     let state = match exit {
         Exit::ChangesPending | Exit::BadConfiguration => State::ChangesPending,
         _ => State::Degraded,

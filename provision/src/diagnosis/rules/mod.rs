@@ -40,7 +40,7 @@ impl Situation {
         if is_serving || self.has_only_other_releases() {
             found.extend(self.deployment_findings());
         }
-        found.extend(self.members.iter().filter_map(deployment::verdict_of_other_release));
+        found.extend(self.members.iter().filter_map(deployment::own_verdict));
         found.extend(self.clock_skew());
 
         // Most other problems of a host whose member is down are consequences, or can wait.
