@@ -66,7 +66,11 @@ pub(crate) fn run(path: &Path, arguments: &CreateArguments, output: &Output) -> 
         });
         return Ok(Exit::Done);
     }
-    Err(CommandError::of_hosts(Exit::Failed, problems.join("\n")).with_hints(hints))
+    let exit = context
+        .require_own_release()
+        .err()
+        .map_or(Exit::Failed, |refusal| refusal.exit());
+    Err(CommandError::of_hosts(exit, problems.join("\n")).with_hints(hints))
 }
 
 fn create(host: &Remote, arguments: &CreateArguments) -> Result<SavedBackup, CommandError> {
