@@ -36,14 +36,6 @@ pub fn is_older(version: &str, other: &str) -> bool {
     sort_key(version) < sort_key(other)
 }
 
-/// The oldest release to which a host can go back from this one. `packaging/debian/prerm` names it too.
-pub const OLDEST_TO_GO_BACK_TO: &str = "0.5.0";
-
-#[must_use]
-pub fn can_go_back_to(version: &str) -> bool {
-    !is_older(version, OLDEST_TO_GO_BACK_TO)
-}
-
 /// Splits a version into pairs of a text and a number, as in deb-version(7). In a text, `~` sorts before the end, and
 /// letters sort before other characters.
 fn sort_key(mut version: &str) -> Vec<(Vec<i32>, u128)> {

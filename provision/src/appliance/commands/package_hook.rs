@@ -26,7 +26,6 @@ use crate::invocation::prepare::{Configuration, WhenMissing, configuration, lock
 use crate::output::Output;
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::first_boot_state;
-use crate::version;
 
 /// How long apt waits for other maintenance on this host, such as a scheduled backup.
 const LOCK_WAIT: Duration = Duration::from_secs(120);
@@ -191,10 +190,8 @@ impl Hook<'_> {
     }
 
     fn name_way_back(&self, kept: &ServerBinary) {
-        if version::can_go_back_to(&kept.version) {
-            let back = shell_command!["provision", "upgrade", "--back"];
-            self.say(&format!("To go back to version {} after that: {back}", kept.version));
-        }
+        let back = shell_command!["provision", "upgrade", "--back"];
+        self.say(&format!("To go back to version {} after that: {back}", kept.version));
     }
 
     /// How the installed server comes to run.

@@ -119,9 +119,16 @@ pub(crate) fn run(
     let proven = running.clone().filter(|_| !ServerBinary::is_on_trial());
     let present = proven.or_else(ServerBinary::selected);
     if let Some(present) = &present
+        && !(arguments.downgrade || arguments.back)
         && version::is_older(&new.version, &present.version)
     {
-        check_downgrade(arguments, present, &new)?;
+        let text = format!(
+            "the server is version {}, but {} is the older version {}",
+            present.version,
+            new.path.display(),
+            new.version
+        );
+        return Err(CommandError::refused(text).hint(rerun::hint("to go back", &["--downgrade"])));
     }
 
     let has_outdated_services = restart_outdated_services(spec, arguments.plan, output)?;
@@ -229,39 +236,13 @@ pub(crate) fn run(
     });
     if arguments.back {
         show_way_forward(output);
-    } else if version::can_go_back_to(&old.version) {
+    } else {
         output.line(&format!(
             "To roll back: {}",
             shell_command!["provision", "upgrade", "--back"]
         ));
     }
     Ok(Exit::Done)
-}
-
-fn check_downgrade(
-    arguments: &UpgradeArguments,
-    present: &ServerBinary,
-    new: &ServerBinary,
-) -> Result<(), CommandError> {
-    let text = format!(
-        "the server is version {}, but {} is the older version {}",
-        present.version,
-        new.path.display(),
-        new.version
-    );
-    if !version::can_go_back_to(&new.version) {
-        let oldest = version::OLDEST_TO_GO_BACK_TO;
-        let way = format!(
-            "first install the package of {oldest}, and go back to that release. Its provision can go further back"
-        );
-        return Err(
-            CommandError::refused(format!("{text}, and this release goes back only to {oldest}")).hint(Hint::text(way)),
-        );
-    }
-    if !(arguments.downgrade || arguments.back) {
-        return Err(CommandError::refused(text).hint(rerun::hint("to go back", &["--downgrade"])));
-    }
-    Ok(())
 }
 
 fn previous_binary() -> Result<ServerBinary, CommandError> {
