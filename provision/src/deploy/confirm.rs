@@ -19,7 +19,7 @@ use crate::deploy::results::DeploymentPlan;
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 
-const PACKAGES: &str = "deploy.packages";
+pub(super) const PACKAGES: &str = "deploy.packages";
 
 /// Passes if the operator consents to all `losses`, with flags or on a terminal.
 pub(crate) fn require_consent(

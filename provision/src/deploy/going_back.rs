@@ -6,8 +6,10 @@
 use std::path::Path;
 
 use super::applied_settings::StoredSettings;
+use super::confirm::PACKAGES;
 use super::context::{Context, Options};
 use super::requests::Change;
+use crate::cluster_file::history::{self, History};
 use crate::cluster_file::listeners::REQUIRE_USERS;
 use crate::cluster_file::settings::{Settings, is_from_deploy};
 use crate::cluster_file::{ClusterFile, HostEntry};
@@ -69,7 +71,7 @@ pub(super) fn prepare(
     Err(
         CommandError::of_hosts(Exit::PartlyDone, format!("the hosts are prepared, but {cause}"))
             .with_hints(context.file.hosts.iter().any(has_key).then_some(remove_key))
-            .with_hints(steps_with(package)),
+            .with_hints(steps_with(package, &consents(&context)?)),
     )
 }
 
@@ -94,8 +96,21 @@ fn readable_settings(remote: &Remote) -> Result<Option<Settings>, CommandError> 
     Ok(Some(settings))
 }
 
+/// The removal of the key undoes the deployment that has set it. The flags allow that, if it undoes nothing else.
+fn consents(context: &Context<'_>) -> Result<Vec<String>, CommandError> {
+    let copies = context.on_all("inspect", |remote, _| remote.read_record(history::PATH))?;
+    let history = History::newest(copies.iter().flatten(), &context.file);
+    let mut file = context.file.clone();
+    file.entries.remove(REQUIRE_USERS);
+
+    let mut undone = history.undone_by(&file);
+    undone.retain(|undone| undone.loss(|key| key == PACKAGES || key == REQUIRE_USERS).is_none());
+    let losses = undone.iter().filter_map(|undone| undone.loss(|key| key == PACKAGES));
+    Ok(losses.flat_map(|loss| loss.consent.flag()).collect())
+}
+
 /// How to run the same command with the `provision` of `package`.
-fn steps_with(package: &Package) -> [Hint; 2] {
+fn steps_with(package: &Package, flags: &[String]) -> [Hint; 2] {
     let (path, dir) = (
         package.path.display(),
         format!("holdfast-{}", version::release(&package.version)),
@@ -114,6 +129,8 @@ fn steps_with(package: &Package) -> [Hint; 2] {
         ),
     };
     let program = Path::new(&dir).join(program).display().to_string();
-    let repeated = ShellCommand::from_words(vec![program]).args(&rerun::same_command().words()[1..]);
+    let repeated = ShellCommand::from_words(vec![program])
+        .args(&rerun::same_command().words()[1..])
+        .args(flags);
     [Hint::run("unpack the package", unpack), Hint::run("then run", repeated)]
 }
