@@ -5,10 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use certificates::{CertVerifier, FileError, TrustStore};
-use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ServerConfig};
 
-use crate::config::{Host, HttpUrl, LeafRole, Spec};
+use crate::config::{HttpUrl, LeafRole, Spec};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberAddress {
@@ -102,18 +101,6 @@ impl MemberAddress {
             (_, false) => Ok(None),
             (None, true) => Err(TlsError::Off(self.url.to_string())),
             (Some(files), true) => files.client_config().map(Some),
-        }
-    }
-
-    /// The name for which the member's certificate must be valid.
-    ///
-    /// # Errors
-    /// When the name is not allowed in a certificate.
-    pub(super) fn server_name(&self) -> Result<ServerName<'static>, TlsError> {
-        match self.url.host() {
-            Host::Ip(ip) => Ok(ServerName::from(*ip)),
-            Host::Name(name) => ServerName::try_from(name.clone())
-                .map_err(|_| TlsError::Settings(format!("{name} is not a valid name for a certificate"))),
         }
     }
 }

@@ -37,10 +37,7 @@ pub(super) fn http_get_limited(
     bytes_max: usize,
 ) -> Result<HttpResponse, HttpGetError> {
     let timeouts = timeouts.into();
-    let tls = match address.client_config()? {
-        Some(config) => Some((config, address.server_name()?)),
-        None => None,
-    };
+    let tls = address.client_config()?;
     let request = HttpRequest {
         method: &Method::GET,
         path,

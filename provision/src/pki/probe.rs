@@ -7,12 +7,12 @@ use std::time::Duration;
 use certificates::provider;
 use hyper::Method;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::client::net::{HttpEndpoint, HttpError, HttpRequest};
 use crate::command::CommandError;
-use crate::config::{Host, HttpUrl};
+use crate::config::HttpUrl;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size limit of a response. A list of members has a few KiB.
@@ -61,12 +61,6 @@ pub(super) fn send_request(
     path: &str,
     body: &str,
 ) -> Result<String, ProbeError> {
-    let name = match url.host() {
-        Host::Ip(ip) => ServerName::from(*ip),
-        Host::Name(name) => {
-            ServerName::try_from(name.clone()).map_err(|error| ProbeError::Unreachable(error.to_string()))?
-        }
-    };
     let request = HttpRequest {
         method,
         path,
@@ -75,7 +69,7 @@ pub(super) fn send_request(
         timeout: RESPONSE_TIMEOUT,
         bytes_max: RESPONSE_BYTES_MAX,
     };
-    let response = HttpEndpoint::from_url(url, Some((config, name))).execute(&request);
+    let response = HttpEndpoint::from_url(url, Some(config)).execute(&request);
     Ok(response.map_err(classify_error)?.body)
 }
 

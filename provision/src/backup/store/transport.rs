@@ -19,7 +19,6 @@ use object_store::client::{
 };
 use provision_base::package_manager::PackageManager;
 use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 use url::Url;
@@ -29,7 +28,6 @@ use super::error::{RequestFailure, is_error, is_transient, parse_error_body};
 use super::signer::Md5Signer;
 use super::stall::unless_stalled;
 use crate::client::net::{HttpEndpoint, root_cause, send};
-use crate::command::CommandError;
 use crate::config::{AbsolutePath, Remote};
 
 /// Timeout for name resolution, TCP and TLS together.
@@ -136,20 +134,15 @@ impl HttpTransport {
     }
 
     /// The endpoint of a request: the store, or a credential service.
-    fn endpoint(&self, uri: &Uri) -> Result<HttpEndpoint, CommandError> {
+    fn endpoint(&self, uri: &Uri) -> Result<HttpEndpoint, StoreError> {
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let is_store = authority == self.0.authority;
         let is_secure = uri.scheme_str() == Some("https");
-        let tls = if is_secure {
-            let config = match &self.0.tls {
-                Some(config) if is_store => config.clone(),
-                _ => client_config(None)?,
-            };
-            let name = ServerName::try_from(host.to_owned());
-            Some((config, name.map_err(CommandError::caused_by)?))
-        } else {
-            None
+        let tls = match &self.0.tls {
+            _ if !is_secure => None,
+            Some(config) if is_store => Some(config.clone()),
+            _ => Some(client_config(None)?),
         };
         let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
         let endpoint = HttpEndpoint::new(host, port, authority.to_owned(), tls);

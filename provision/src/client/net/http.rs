@@ -1,4 +1,4 @@
-//! One HTTP/1.1 request and its response, on a new connection.
+//! One HTTP/1.1 request and its response, on a new connection. docs/decisions.md says why this is not reqwest.
 
 use std::error::Error;
 use std::fmt;
@@ -14,7 +14,6 @@ use hyper::http::request;
 use hyper::{HeaderMap, Method, Request, Response, header};
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use url::Url;
@@ -28,7 +27,7 @@ pub(crate) struct HttpEndpoint {
     port: u16,
     /// The value of the `Host` header.
     authority: String,
-    tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
+    tls: Option<Arc<ClientConfig>>,
     /// Host and port of a proxy that connects to the server.
     proxy: Option<(String, u16)>,
     accept_timeout: Duration,
@@ -104,14 +103,8 @@ impl HttpError {
 }
 
 impl HttpEndpoint {
-    /// `host` is a name, or an address without brackets. With TLS, the certificate must be valid for the name in
-    /// `tls`.
-    pub(crate) fn new(
-        host: &str,
-        port: u16,
-        authority: String,
-        tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
-    ) -> HttpEndpoint {
+    /// `host` is a name, or an address without brackets. With TLS, the certificate must be valid for it.
+    pub(crate) fn new(host: &str, port: u16, authority: String, tls: Option<Arc<ClientConfig>>) -> HttpEndpoint {
         HttpEndpoint {
             host: host.to_owned(),
             port,
@@ -135,7 +128,7 @@ impl HttpEndpoint {
     }
 
     /// The server at `url`.
-    pub(crate) fn from_url(url: &HttpUrl, tls: Option<(Arc<ClientConfig>, ServerName<'static>)>) -> HttpEndpoint {
+    pub(crate) fn from_url(url: &HttpUrl, tls: Option<Arc<ClientConfig>>) -> HttpEndpoint {
         HttpEndpoint::new(&url.host().bare(), url.port(), url.authority(), tls)
     }
 
@@ -244,7 +237,7 @@ impl HttpEndpoint {
 
     async fn tls_handshake(&self, attempt: &Attempt, socket: BoxedStream) -> Result<BoxedStream, ConnectError> {
         Ok(match &self.tls {
-            Some((config, name)) => Box::new(attempt.tls(config.clone(), &name.to_str(), socket).await?),
+            Some(config) => Box::new(attempt.tls(config.clone(), &self.host, socket).await?),
             None => socket,
         })
     }
