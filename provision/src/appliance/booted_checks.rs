@@ -76,8 +76,8 @@ fn check_unit(name: &str, active: Option<&str>, enabled: Option<&str>) -> Result
 }
 
 fn check_port(port: u16) -> Result<String, Mismatch> {
-    let listeners = tcp_sockets::read(Path::new("/proc"), TcpState::Listening).unwrap_or_default();
-    if listeners.iter().any(|socket| socket.local.port() == port) {
+    let listeners = tcp_sockets::read(Path::new("/proc"), &TcpState::Listen).unwrap_or_default();
+    if listeners.iter().any(|socket| socket.local_address.port() == port) {
         Ok("a process listens".to_owned())
     } else {
         Err(Mismatch::NoListener)

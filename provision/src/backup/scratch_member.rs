@@ -241,7 +241,7 @@ mod tests {
         let mut member = ScratchMember::start(&options).expect("a server");
         wait_for_leadership(&mut member, Duration::from_secs(120)).expect("it serves");
 
-        let listeners = tcp_sockets::of_process(member.process.id(), TcpState::Listening);
+        let listeners = tcp_sockets::of_process(member.process.id(), &TcpState::Listen);
         assert_eq!(listeners.expect("readable").len(), 0);
         let sockets = member.sockets.0.clone();
         assert_eq!(

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use procfs::{FromRead, Meminfo};
 use provision_base::subprocess::Subprocess;
 
 use crate::config::ByteSize;
@@ -57,8 +58,9 @@ pub(crate) fn machine(proc: &Path, sys: &Path) -> Machine {
     let read = |path: std::path::PathBuf| std::fs::read_to_string(path).ok();
     let sysctl = |name: &str| read(proc.join("sys").join(name))?.trim().parse().ok();
     let hypervisor = detect_virtualization("--vm");
+    let memory = Meminfo::from_file(proc.join("meminfo")).ok();
     Machine {
-        memory: read(proc.join("meminfo")).and_then(|text| memory_total(&text)),
+        memory: memory.map(|info| ByteSize::from_bytes(info.mem_total)),
         swaps: read(proc.join("swaps")).map(|text| swaps(&text)),
         huge_pages: read(sys.join("kernel/mm/transparent_hugepage/enabled")).and_then(|text| bracketed_value(&text)),
         cpus: std::thread::available_parallelism().ok().map(usize::from),
@@ -135,12 +137,6 @@ fn parse_time_service(output: &str) -> Option<TimeService> {
     })
 }
 
-fn memory_total(meminfo: &str) -> Option<ByteSize> {
-    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let kibibytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    Some(ByteSize::from_bytes(kibibytes.saturating_mul(1024)))
-}
-
 fn swaps(text: &str) -> Vec<String> {
     text.lines()
         .skip(1)
@@ -185,8 +181,6 @@ mod tests {
 
     #[test]
     fn parses_kernel_and_systemd_output() {
-        let memory = memory_total("MemTotal:       16384 kB\nMemFree: 1 kB\n");
-        assert_eq!(memory, Some(ByteSize::from_mib(16)));
         assert_eq!(bracketed_value("always [madvise] never\n").as_deref(), Some("madvise"));
         assert_eq!(kernel("6.1.0-28-cloud-amd64\n"), Some((6, 1)));
         assert_eq!(systemd_version("systemd 252 (252.38-1~deb12u1)\n+PAM\n"), Some(252));
@@ -212,6 +206,12 @@ mod tests {
         }
         let words: Vec<String> = governors(sys.path()).into_values().collect();
         assert_eq!(words, ["powersave"]);
+    }
+
+    #[test]
+    fn memory_is_counted_in_bytes() {
+        let memory = machine(Path::new("/proc"), Path::new("/sys")).memory;
+        assert!(memory > Some(ByteSize::from_mib(256)), "{memory:?}");
     }
 
     #[test]

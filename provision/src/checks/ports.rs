@@ -24,11 +24,11 @@ pub(crate) enum PortUse {
 
 /// The state of each port in `numbers`; `None` if the tables cannot be read.
 pub(crate) fn ports(numbers: &BTreeSet<u16>, proc: &Path) -> Option<Vec<Port>> {
-    let listeners = tcp_sockets::read(proc, TcpState::Listening)?;
+    let listeners = tcp_sockets::read(proc, &TcpState::Listen).ok()?;
     let port = |number: &u16| {
         let holders: Vec<PortUse> = listeners
             .iter()
-            .filter(|socket| socket.local.port() == *number)
+            .filter(|socket| socket.local_address.port() == *number)
             .map(|socket| holder(proc, socket.inode))
             .collect();
         // Other processes may listen on the same port at another address, so the port counts as ours if any of the
@@ -45,8 +45,11 @@ pub(crate) fn ports(numbers: &BTreeSet<u16>, proc: &Path) -> Option<Vec<Port>> {
 
 /// The number of established connections to the local port `number`.
 pub(crate) fn established(proc: &Path, number: u16) -> usize {
-    let sockets = tcp_sockets::read(proc, TcpState::Established).unwrap_or_default();
-    sockets.iter().filter(|socket| socket.local.port() == number).count()
+    let sockets = tcp_sockets::read(proc, &TcpState::Established).unwrap_or_default();
+    sockets
+        .iter()
+        .filter(|socket| socket.local_address.port() == number)
+        .count()
 }
 
 fn holder(proc: &Path, inode: u64) -> PortUse {

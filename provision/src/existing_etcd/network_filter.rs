@@ -94,9 +94,10 @@ impl NetworkFilter {
         let Some(pid) = systemd::main_pid(SERVER_UNIT)? else {
             return Ok(None);
         };
-        let connections = tcp_sockets::of_process(pid, TcpState::Established)
+        let connections = tcp_sockets::of_process(pid, &TcpState::Established)
+            .map_err(std::io::Error::other)
             .map_err(file_error("read the connections of", SERVER_UNIT))?;
-        let added = self.admit(connections.iter().map(|connection| connection.remote.ip()));
+        let added = self.admit(connections.iter().map(|connection| connection.remote_address.ip()));
         Ok(added.map(|addresses| {
             format!("etcd's address filter would cut off {addresses}, so {FILTER_FILE} allows them too. Remove those that should have no access")
         }))

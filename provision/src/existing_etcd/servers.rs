@@ -90,11 +90,11 @@ impl EtcdServer {
 
     /// The addresses at which it listens in the host's network.
     pub(crate) fn listeners(&self) -> Vec<SocketAddr> {
-        let sockets = tcp_sockets::read(Path::new("/proc"), TcpState::Listening).unwrap_or_default();
+        let sockets = tcp_sockets::read(Path::new("/proc"), &TcpState::Listen).unwrap_or_default();
         sockets
             .iter()
             .filter(|socket| self.sockets.contains(&socket.inode))
-            .map(|socket| socket.local)
+            .map(|socket| socket.local_address)
             .collect()
     }
 

@@ -40,13 +40,12 @@ pub(super) fn problem(unit: &str, etcd: u32) -> Result<Option<String>, HostError
 
 /// Returns `None` for a process that has exited.
 fn read_process(pid: u32) -> Option<Process> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let field = |key: &str| status.lines().find_map(|line| line.strip_prefix(key)).map(str::trim);
-    let binary = std::fs::read_link(format!("/proc/{pid}/exe")).ok()?;
+    let process = procfs::process::Process::new(pid.cast_signed()).ok()?;
+    let (stat, binary) = (process.stat().ok()?, process.exe().ok()?);
     Some(Process {
         pid,
-        parent: field("PPid:")?.parse().ok()?,
-        name: field("Name:")?.to_owned(),
+        parent: stat.ppid.cast_unsigned(),
+        name: stat.comm,
         binary: binary.file_name()?.to_str()?.trim_end_matches(" (deleted)").to_owned(),
     })
 }

@@ -53,7 +53,8 @@ fn mount_id(path: &Path) -> Option<String> {
     Some(id.trim().to_owned())
 }
 
-/// A line reads `36 35 98:0 /root /mnt rw,noatime master:1 - ext3 /dev/root rw,errors=continue`.
+/// A line reads `36 35 98:0 /root /mnt rw,noatime master:1 - ext3 /dev/root rw,errors=continue`. The `procfs` crate
+/// decodes no escapes, and fails on the whole table if the name of one mount is not UTF-8.
 fn parse(mountinfo: &str) -> Vec<MountEntry> {
     let entry = |line: &str| {
         let (_, filesystem) = line.split_once(" - ")?;

@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{Uid, User};
+use procfs::FromRead;
+use procfs::process::Status;
 use provision_base::subprocess::Subprocess;
 
 use crate::host::{HostError, file_error};
@@ -37,29 +39,15 @@ impl Credentials {
 
     pub(crate) fn of_process(process: u32) -> Result<Credentials, HostError> {
         let path = format!("/proc/{process}/status");
-        let status = std::fs::read_to_string(&path).map_err(file_error("read", &path))?;
-        Credentials::parse(&status).ok_or_else(|| HostError::NotShown {
-            origin: path,
-            what: "the user and the groups".to_owned(),
-        })
-    }
-
-    fn parse(status: &str) -> Option<Credentials> {
-        let numbers = |key| {
-            Some(
-                status
-                    .lines()
-                    .find_map(|line| line.strip_prefix(key))?
-                    .split_whitespace(),
-            )
-        };
-        let groups = match Vec::from_iter(numbers("Groups:")?).join(",") {
+        let status =
+            Status::from_file(&path).map_err(|error| file_error("read", &path)(std::io::Error::other(error)))?;
+        let groups = match Vec::from_iter(status.groups.iter().map(ToString::to_string)).join(",") {
             list if list.is_empty() => "--clear-groups".to_owned(),
             list => format!("--groups={list}"),
         };
-        Some(Credentials {
-            user: numbers("Uid:")?.next()?.parse().ok()?,
-            group: numbers("Gid:")?.next()?.parse().ok()?,
+        Ok(Credentials {
+            user: status.ruid,
+            group: status.rgid,
             groups,
         })
     }
@@ -88,15 +76,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn process_keeps_its_supplementary_groups() {
-        let parse = |groups| Credentials::parse(&format!("Uid:\t7\t7\t7\t7\nGid:\t8\t8\t8\t8\nGroups:\t{groups}\n"));
-        let expected = |groups: &str| Credentials {
-            user: 7,
-            group: 8,
-            groups: groups.to_owned(),
-        };
-        assert_eq!(parse("8 110 "), Some(expected("--groups=8,110")));
-        assert_eq!(parse(" "), Some(expected("--clear-groups")));
-        assert_eq!(Credentials::parse("Name:\tholdfast\n"), None);
+    fn credentials_of_a_process_are_its_real_ids() {
+        let own = Credentials::of_process(std::process::id()).expect("this process");
+        assert_eq!(
+            (own.user, own.group),
+            (Uid::current().as_raw(), nix::unistd::getgid().as_raw())
+        );
+        let has_groups = !nix::unistd::getgroups().expect("groups").is_empty();
+        assert_eq!(own.groups != "--clear-groups", has_groups);
     }
 }

@@ -1,7 +1,7 @@
 //! The command that runs under a lock, and the signals that would otherwise end the tool before it releases the lock.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File};
+use std::fs::File;
 use std::future::poll_fn;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -53,10 +53,8 @@ fn listen(signal: Signal) -> Result<unix::Signal, CommandError> {
 
 /// Whether this process ignores `signal`. It reads `/proc`, because `sigaction` needs unsafe code.
 fn is_ignored(signal: Signal) -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & (1 << (signal as u32 - 1)) != 0)
+    let status = procfs::process::Process::myself().and_then(|process| process.status());
+    status.is_ok_and(|status| status.sigign & (1 << (signal as u32 - 1)) != 0)
 }
 
 /// A running command. It stays in the tool's process group, so that it can use the terminal.

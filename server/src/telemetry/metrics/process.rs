@@ -9,17 +9,13 @@ use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit};
 use nix::time::{ClockId, clock_gettime};
-use nix::unistd::{SysconfVar, sysconf};
+use procfs::process::Process;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 use crate::sys::clock;
-
-/// The tick rate of `/proc/self/stat` to assume if the system does not report a rate. Linux always uses this value.
-const TICKS_PER_SECOND_DEFAULT: i64 = 100;
-const PAGE_BYTES_DEFAULT: i64 = 4096;
 
 /// A collector that reads the process metrics at each scrape.
 #[derive(Debug)]
@@ -105,7 +101,6 @@ fn soft_limit(resource: Resource) -> Option<f64> {
 }
 
 /// The fields of `/proc/self/stat` that the metrics show.
-#[derive(Debug, PartialEq)]
 struct ProcStat {
     cpu_seconds: f64,
     resident_bytes: f64,
@@ -115,26 +110,13 @@ struct ProcStat {
 
 impl ProcStat {
     fn read() -> Option<ProcStat> {
-        let positive = |value: nix::Result<Option<i64>>| value.ok().flatten().filter(|number| *number > 0);
-        let ticks = positive(sysconf(SysconfVar::CLK_TCK)).unwrap_or(TICKS_PER_SECOND_DEFAULT);
-        let page = positive(sysconf(SysconfVar::PAGE_SIZE)).unwrap_or(PAGE_BYTES_DEFAULT);
-        let text = fs::read_to_string("/proc/self/stat").ok()?;
-        ProcStat::parse(&text, ticks as f64, page as f64, boot_time())
-    }
-
-    /// Parses `/proc/self/stat`. The fields follow the program's name, which is in parentheses and may itself contain
-    /// blanks and parentheses: `1 (name) S 0 …`.
-    fn parse(text: &str, ticks: f64, page: f64, boot: Option<f64>) -> Option<ProcStat> {
-        let (_, after_name) = text.rsplit_once(')')?;
-        let fields: Vec<&str> = after_name.split_ascii_whitespace().collect();
-        // Fields are numbered as in proc(5), where the first field after the name is field 3.
-        let field = |number: usize| fields.get(number - 3)?.parse::<f64>().ok();
-        let (user, system) = (field(14)?, field(15)?);
+        let stat = Process::myself().ok()?.stat().ok()?;
+        let seconds = |ticks: u64| ticks as f64 / procfs::ticks_per_second() as f64;
         Some(ProcStat {
-            cpu_seconds: (user + system) / ticks,
-            start_time_seconds: boot.and_then(|boot| Some(boot + field(22)? / ticks)),
-            virtual_bytes: field(23)?,
-            resident_bytes: field(24)? * page,
+            cpu_seconds: seconds(stat.utime + stat.stime),
+            start_time_seconds: boot_time().map(|boot| boot + seconds(stat.starttime)),
+            virtual_bytes: stat.vsize as f64,
+            resident_bytes: (stat.rss * procfs::page_size()) as f64,
         })
     }
 }
@@ -172,20 +154,6 @@ impl NetworkTraffic {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn proc_stat_parses_name_with_parentheses() {
-        let text = "7 (a) b) S 1 1 1 0 -1 4 9 0 0 0 250 50 0 0 20 0 4 0 1000 8192 3 18446744073709551615\n";
-        let stat = ProcStat::parse(text, 100.0, 4096.0, Some(5000.0)).expect("parses");
-        let expected = ProcStat {
-            cpu_seconds: 3.0,
-            resident_bytes: 12288.0,
-            virtual_bytes: 8192.0,
-            start_time_seconds: Some(5010.0),
-        };
-        assert_eq!(stat, expected);
-        assert_eq!(ProcStat::parse("7 (a) S 1", 100.0, 4096.0, None), None);
-    }
 
     #[test]
     fn process_start_time_is_constant_and_in_the_past() {

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use nix::unistd::{SysconfVar, sysconf};
+use procfs::process::Process;
 use provision_base::progress::Step;
 use provision_base::subprocess::{Subprocess, SubprocessError};
 
@@ -23,9 +23,6 @@ const SERIAL_LINES_MAX: usize = 25;
 const SERIAL_BYTES_MAX: usize = 4 << 20;
 /// The interval between polls of a guest. Each poll costs the guest CPU time.
 const GUEST_POLL_INTERVAL: Duration = Duration::from_millis(300);
-
-/// The value of `CLK_TCK` on all Linux systems that we know.
-const CLOCK_TICKS_DEFAULT: u32 = 100;
 
 /// The credential that lets a guest for tests and trials start on any disk: its speed is that of a busy or emulating
 /// host.
@@ -308,13 +305,9 @@ impl Machine {
 
     /// The host CPU time that this guest has used so far.
     pub(crate) fn cpu_time(&self) -> Duration {
-        let path = format!("/proc/{}/stat", self.child.id());
-        let ticks = cpu_ticks(&fs::read_to_string(path).unwrap_or_default());
-        let ticks_per_second = sysconf(SysconfVar::CLK_TCK)
-            .ok()
-            .flatten()
-            .and_then(|ticks| u32::try_from(ticks).ok());
-        Duration::from_secs(ticks) / ticks_per_second.unwrap_or(CLOCK_TICKS_DEFAULT)
+        let stat = Process::new(self.child.id().cast_signed()).and_then(|qemu| qemu.stat());
+        let ticks = stat.map_or(0, |stat| stat.utime + stat.stime);
+        Duration::from_millis(ticks * 1000 / procfs::ticks_per_second())
     }
 }
 
@@ -333,16 +326,6 @@ impl Drop for Machine {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
-}
-
-/// Parses the user and system time of all threads, in ticks, from `/proc/PID/stat`.
-fn cpu_ticks(stat: &str) -> u64 {
-    // The process name in parentheses may contain any character, so split at the last `)`. The remainder starts with
-    // the third field.
-    let (_, fields) = stat.rsplit_once(')').unwrap_or_default();
-    let fields: Vec<&str> = fields.split_whitespace().collect();
-    let ticks = |field: usize| fields.get(field - 3).and_then(|text| text.parse().ok());
-    ticks(14).unwrap_or(0) + ticks(15).unwrap_or(0_u64)
 }
 
 /// A free loopback port: the preferred one if available, else one that the system chooses.
@@ -525,23 +508,6 @@ mod tests {
         let log = "one\r\n\x1b[2J\x1b[01;01Htwo\x1b\n\n  \n\x1b[H\x1b[J\nthree [x]\n\x1b[";
         assert_eq!(last_lines(log, 2), "  two\n  three [x]");
         assert_eq!(last_lines("", 2), "");
-    }
-
-    #[test]
-    fn cpu_ticks_are_parsed_for_any_process_name() {
-        let fields = "S 1 1 1 0 -1 4194560 9 0 0 0 1200 34 5 6 20 0 1 0 7";
-        assert_eq!(cpu_ticks(&format!("12 (qemu (x) 1) {fields}")), 1234);
-        assert_eq!(cpu_ticks(""), 0);
-        let own = fs::read_to_string("/proc/self/stat").expect("it is there");
-        let before = cpu_ticks(&own);
-        let deadline = clock::now() + Duration::from_secs(20);
-        let grown = || {
-            let now = fs::read_to_string("/proc/self/stat").unwrap_or_default();
-            cpu_ticks(&now) > before
-        };
-        while !grown() {
-            assert!(clock::now() < deadline, "polling itself uses CPU time");
-        }
     }
 
     #[test]
