@@ -1,18 +1,8 @@
 //! Numbers and durations in the notations of Go, which etcd's flags have.
 
-use crate::config::TimeSpan;
+use timespec::go_duration;
 
-/// Nanoseconds by unit.
-const UNITS: [(&str, f64); 8] = [
-    ("ns", 1.0),
-    ("us", 1e3),
-    ("µs", 1e3),
-    ("μs", 1e3),
-    ("ms", 1e6),
-    ("s", 1e9),
-    ("m", 60e9),
-    ("h", 3600e9),
-];
+use crate::config::TimeSpan;
 
 /// An integer, which may be hexadecimal, octal or binary.
 pub(super) fn integer(text: &str) -> Option<i128> {
@@ -28,24 +18,12 @@ pub(super) fn integer(text: &str) -> Option<i128> {
     Some(if text.starts_with('-') { -number } else { number })
 }
 
-/// A duration such as `1.5h` or `1h30m`.
-fn nanoseconds(text: &str) -> Option<u64> {
-    let is_numeric = |character: char| character.is_ascii_digit() || character == '.';
-    let (mut rest, mut total) = (text.trim_start_matches('+'), 0.0);
-    while !rest.is_empty() {
-        let (number, after) = rest.split_at(rest.find(|character: char| !is_numeric(character))?);
-        let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
-        total += number.parse::<f64>().ok()? * UNITS.iter().find(|(name, _)| *name == unit)?.1;
-        rest = after;
-    }
-    Some(total.round() as u64)
-}
-
 /// The value of `storage.compaction` for etcd's mode and retention.
 pub(super) fn compaction(mode: &str, retention: &str) -> Option<String> {
     let whole = retention.parse::<u64>().ok();
+    let nanoseconds = || u64::try_from(go_duration::parse(retention).ok()?.as_nanos()).ok();
     // In the mode `revision`, etcd takes the nanoseconds of a duration for a number of revisions.
-    Some(match (mode, whole.or_else(|| nanoseconds(retention))?) {
+    Some(match (mode, whole.or_else(nanoseconds)?) {
         (_, 0) => "{ mode = \"off\" }".to_owned(),
         ("revision", revisions) => format!("{{ mode = \"revision\", revisions = {revisions} }}"),
         (_, hours) if whole.is_some() => format!("{{ mode = \"periodic\", retention = \"{hours}h\" }}"),

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
-use holdfast_server::config::{DiscoveryTls, duration};
+use holdfast_server::config::DiscoveryTls;
 use holdfast_server::for_tools::{ClientTimeouts, DialError, DialTarget, clock, error_chain};
 use proto::etcdserverpb::AuthenticateRequest;
 use proto::etcdserverpb::auth_client::AuthClient;
+use timespec::go_duration;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
@@ -59,13 +60,13 @@ pub(super) struct ClientArguments {
     #[arg(long, env = "ETCDCTL_COMMAND_TIMEOUT", value_name = "DURATION", default_value = "5s", value_parser = parse_timeout)]
     pub(super) command_timeout: Duration,
     /// Time to wait for a connection to one endpoint; --command-timeout also applies, and is the only limit with 0.
-    #[arg(long, env = "ETCDCTL_DIAL_TIMEOUT", value_name = "DURATION", default_value = "10s", value_parser = duration::parse)]
+    #[arg(long, env = "ETCDCTL_DIAL_TIMEOUT", value_name = "DURATION", default_value = "10s", value_parser = go_duration::parse)]
     dial_timeout: Duration,
     /// Idle time after which a member is pinged during a call: 30s by default, and at least 10s.
-    #[arg(long, env = "ETCDCTL_KEEPALIVE_TIME", value_name = "DURATION", value_parser = duration::parse, hide_short_help = true)]
+    #[arg(long, env = "ETCDCTL_KEEPALIVE_TIME", value_name = "DURATION", value_parser = go_duration::parse, hide_short_help = true)]
     keepalive_time: Option<Duration>,
     /// Time to wait for the response to that ping: 20s by default.
-    #[arg(long, env = "ETCDCTL_KEEPALIVE_TIMEOUT", value_name = "DURATION", value_parser = duration::parse, hide_short_help = true)]
+    #[arg(long, env = "ETCDCTL_KEEPALIVE_TIMEOUT", value_name = "DURATION", value_parser = go_duration::parse, hide_short_help = true)]
     keepalive_timeout: Option<Duration>,
     /// Do not verify the member's certificate. Anyone on the network can then pose as the member.
     #[arg(long, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", value_name = "BOOL", value_parser = BoolishValueParser::new())]
@@ -412,7 +413,7 @@ impl Connection {
 }
 
 fn parse_timeout(text: &str) -> Result<Duration, String> {
-    let timeout = duration::parse(text)?;
+    let timeout = go_duration::parse(text)?;
     if timeout.is_zero() {
         return Err("expected more than zero, such as 5s".to_owned());
     }

@@ -1,9 +1,11 @@
 //! Replaces values that etcd accepts but that are outside of Holdfast's range.
 
+use timespec::go_duration;
+
 use super::flag::parse_number;
+use super::flags;
 use super::notice::Notice;
 use super::raw::RawSettings;
-use super::{duration, flags};
 
 /// The flags that have a signed type in etcd. A negative value has no meaning of its own, and counts as 0.
 const SIGNED: [&str; 15] = [
@@ -45,7 +47,7 @@ const UNBOUNDED: [(&str, u64); 7] = [
 pub(super) fn into_range(settings: &mut RawSettings) {
     for name in SIGNED {
         replace_if(settings, name, 0, |text| {
-            let time = text.strip_prefix('-').and_then(|time| duration::parse(time).ok());
+            let time = text.strip_prefix('-').and_then(|time| go_duration::parse(time).ok());
             time.is_some_and(|time| !time.is_zero()) || parse_number(text).is_some_and(|number| number < 0)
         });
     }

@@ -5,9 +5,11 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use timespec::go_duration;
+
 use super::error::{ConfigError, Source};
 use super::raw::{self, RawSetting, RawSettings};
-use super::{duration, stray_characters};
+use super::stray_characters;
 
 /// The metadata of a flag, for the help text and the configuration file.
 pub(super) struct FlagSpec {
@@ -140,7 +142,7 @@ impl<V> Flag<V> {
     }
 
     fn duration(&self, settings: &RawSettings) -> Result<Duration, ConfigError> {
-        duration::parse(self.text(settings))
+        go_duration::parse(self.text(settings))
             .map_err(|reason| self.invalid(settings, format!("{reason}; expected a time such as 100ms")))
     }
 
@@ -211,7 +213,7 @@ impl Flag<Time> {
 
 impl Flag<Interval> {
     pub(super) fn read(&self, settings: &RawSettings) -> Result<Duration, ConfigError> {
-        let default = || duration::parse(self.default).expect("the default is a time");
+        let default = || go_duration::parse(self.default).expect("the default is a time");
         match self.duration(settings)? {
             Duration::ZERO => Ok(default()),
             pause => Ok(pause),

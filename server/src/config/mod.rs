@@ -6,7 +6,6 @@
 mod address;
 mod adjust;
 mod discovery;
-pub mod duration;
 mod effective;
 pub mod environment_file;
 mod error;

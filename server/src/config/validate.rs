@@ -7,6 +7,8 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use timespec::go_duration;
+
 use super::address::{AddressError, ClientUrl, MetricsUrl, PeerUrl};
 use super::discovery::{check_bootstrap_flags, discovery};
 use super::error::{ConfigError, Source};
@@ -22,7 +24,7 @@ use super::validated::{
     LogOutput, PrefixBudget, Quota,
 };
 use super::values::{DefragPace, MetricsDetail};
-use super::{adjust, duration, flags};
+use super::{adjust, flags};
 use crate::auth::{BCRYPT_COSTS, JwtOptions, TokenSetting};
 
 /// etcd's default quota.
@@ -438,7 +440,7 @@ fn auto_compaction(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<Au
                         "{hours} hours; expected at most {RETENTION_HOURS_MAX} hours, or a time such as 30m"
                     )));
                 }
-                None => duration::parse(text).map_err(unparsed)?,
+                None => go_duration::parse(text).map_err(unparsed)?,
             };
             Ok(if period.is_zero() {
                 AutoCompaction::Off
@@ -447,7 +449,7 @@ fn auto_compaction(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<Au
             })
         }
         "revision" => {
-            let revisions = match (whole, duration::parse(text)) {
+            let revisions = match (whole, go_duration::parse(text)) {
                 (Some(revisions), _) if i64::try_from(revisions).is_ok() => revisions,
                 (None, Ok(time)) => {
                     let revisions = u64::try_from(time.as_nanos()).expect("a Go duration has 63 bits");
@@ -570,7 +572,7 @@ fn auth_token(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<TokenSe
             "pub-key" => options.public_key = Some(PathBuf::from(value)),
             "priv-key" => options.private_key = Some(PathBuf::from(value)),
             "ttl" => {
-                options.lifetime = duration::parse(value).map_err(|reason| {
+                options.lifetime = go_duration::parse(value).map_err(|reason| {
                     let reason = format!("ttl: {reason}; expected a time such as 10m");
                     flag.invalid(settings, reason)
                 })?;

@@ -1,6 +1,7 @@
 //! Parses human-written times: `10m`, `18:43:21`, the output of `date`. docs/reference/tools.md lists the formats.
 
 mod calendar;
+pub mod go_duration;
 pub mod timeline;
 
 use jiff::tz::TimeZone;
