@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use encoding_rs::{Encoding, UTF_8};
+
 use super::raw::{Profile, RawSpec};
 use super::validated::Spec;
 use super::{error_messages, exposure};
@@ -120,8 +122,7 @@ pub(crate) fn text<'a>(source: &ConfigSource, bytes: &'a [u8]) -> Result<&'a str
 /// The error message for a file that is not UTF-8, which TOML requires. Detects UTF-16, which some Windows editors
 /// write, by its byte order mark.
 fn not_utf8(bytes: &[u8], valid_up_to: usize) -> String {
-    let is_wide = bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]);
-    if is_wide {
+    if Encoding::for_bom(bytes).is_some_and(|(encoding, _)| encoding != UTF_8) {
         "the file is UTF-16 text; save it as UTF-8 (iconv -f UTF-16 -t UTF-8)".to_owned()
     } else {
         let before = bytes[..valid_up_to].iter().filter(|byte| **byte == b'\n');

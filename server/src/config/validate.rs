@@ -219,22 +219,13 @@ pub(super) fn read_bounded(path: &Path) -> io::Result<String> {
             "the file is larger than {FILE_BYTES_MAX} bytes"
         )));
     }
-    decode(bytes).ok_or_else(|| io::Error::other("it is not UTF-8 text; save it as UTF-8"))
-}
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark.
-fn decode(bytes: Vec<u8>) -> Option<String> {
-    let unit: fn([u8; 2]) -> u16 = match bytes[..] {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => {
-            let text = String::from_utf8(bytes).ok();
-            return text.filter(|text| !text.contains('\0'));
-        }
-    };
-    let (units, rest) = bytes[2..].as_chunks::<2>();
-    let units: Vec<u16> = units.iter().copied().map(unit).collect();
-    String::from_utf16(&units).ok().filter(|_| rest.is_empty())
+    // A byte order mark selects UTF-16. Without one, such a file has NUL characters.
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
+    if is_malformed || text.contains('\0') {
+        return Err(io::Error::other("it is not UTF-8 text; save it as UTF-8"));
+    }
+    Ok(text.into_owned())
 }
 
 fn data_dir(settings: &RawSettings, name: &str, notes: &mut Vec<Notice>) -> PathBuf {

@@ -216,7 +216,8 @@ impl Unpacker {
             return;
         }
 
-        // A word or a token can be valid base64 by accident, but then it decodes to noise.
+        // A word or a token can be valid base64 by accident, but then it decodes to noise. It must not stop the boot,
+        // whereas a damaged seed must.
         let decoded = decode_base64(text).filter(|data| data.starts_with(GZIP_MAGIC) || starts_legibly(data));
         if let Some(data) = decoded {
             return self.add_data(&data, PLAIN, position.inner(None));
@@ -330,15 +331,7 @@ fn starts_like_encoded_seed(text: &str) -> bool {
 
 /// UTF-8, or UTF-16 with a byte order mark, as Windows writes it. Invalid bytes become U+FFFD.
 fn decode_text(data: &[u8]) -> String {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks::<2>().0.iter().copied().map(unit).collect();
-        String::from_utf16_lossy(&units)
-    };
-    let text = match data {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
-    };
+    let (text, ..) = encoding_rs::UTF_8.decode(data);
     text.trim_end_matches('\0').to_owned()
 }
 

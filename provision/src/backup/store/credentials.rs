@@ -33,7 +33,7 @@ pub(super) enum AzureKey {
 /// `source` is the name of the file.
 pub(super) fn parse_azure(text: &str, source: &str) -> Result<AzureKeys, StoreError> {
     let value = |name: &str| {
-        let found = unquoted(text.trim_start_matches('\u{feff}'))
+        let found = unquoted(text)
             .split(';')
             .filter_map(|part| part.split_once('='))
             .find(|(key, _)| key.trim().eq_ignore_ascii_case(name));
@@ -113,7 +113,7 @@ fn profiles(text: &str) -> Vec<Profile<'_>> {
         name: "",
         lines: Vec::new(),
     }];
-    for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
+    for line in text.lines().map(str::trim) {
         if line.starts_with(['#', ';']) {
             continue;
         }
@@ -179,7 +179,7 @@ mod tests {
     fn first_aws_profile_is_used_when_none_is_named_default() {
         let other = MANY.replace("[default]", "[other]");
         assert_eq!(key(&other, None).as_deref(), Ok("A1"));
-        let bare = "\u{feff}AWS_ACCESS_KEY_ID = AK\nAWS_SECRET_ACCESS_KEY = x\n";
+        let bare = "AWS_ACCESS_KEY_ID = AK\nAWS_SECRET_ACCESS_KEY = x\n";
         assert_eq!(key(bare, None).as_deref(), Ok("AK"));
         for bad in [
             "",

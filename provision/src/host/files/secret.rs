@@ -25,7 +25,9 @@ pub(crate) fn read_secret(source: &SecretSource) -> Result<String, HostError> {
             credential_path(name, unit_dir.as_deref())?
         }
     };
-    std::fs::read_to_string(&path).map_err(file_error("read the secret", path.display()))
+    let bytes = std::fs::read(&path).map_err(file_error("read the secret", path.display()))?;
+    // A byte order mark selects UTF-16, which PowerShell writes.
+    Ok(encoding_rs::UTF_8.decode(&bytes).0.into_owned())
 }
 
 /// Finds the file of the credential `name`. A unit gets the directory of its credentials through its environment. A
@@ -47,6 +49,18 @@ fn credential_path(name: &str, unit_dir: Option<&Path>) -> Result<PathBuf, HostE
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn byte_order_mark_selects_the_encoding_of_a_secret() {
+        let file = tempfile::NamedTempFile::new().expect("temporary file");
+        let source = SecretSource::File(file.path().display().to_string().try_into().expect("absolute"));
+        let marked = "\u{feff}clé";
+        let wide = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [Vec::from("clé"), Vec::from(marked), wide] {
+            std::fs::write(&file, bytes).expect("written");
+            assert_eq!(read_secret(&source).expect("readable"), "clé");
+        }
+    }
 
     #[test]
     fn credential_lookup_falls_back_to_etc_copy_unless_placeholder() {
