@@ -131,7 +131,7 @@ async fn undo_plan_lists_keys_totals_and_command_with_plan_revision() {
          Total: 1 to restore, 1 to change, 1 to delete, 1 excluded\n\
          To bring back the deleted keys and leave the existing ones as they are, add --only-deleted.\n\
          Nothing was written. To execute this plan, run:\n\
-         holdfast undo '' --prefix --to-revision 3 --exclude '/it'\\''' --endpoints {} --plan-revision 7 --yes\n",
+         holdfast undo '' --prefix --to-revision 3 --exclude \"/it'\" --endpoints {} --plan-revision 7 --yes\n",
         member.endpoint()
     );
     assert_eq!(without_times(&run_tool(&member, &undo).success()), expected);

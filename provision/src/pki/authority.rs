@@ -3,7 +3,6 @@
 //! The key file also contains the CA certificate, so that both change in one step. The separate certificate file is
 //! only for reference.
 
-use provision_base::text::hex;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData, SerialNumber,
@@ -75,7 +74,7 @@ impl CertificateAuthority {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         // Give the CA a unique name, so that it can be distinguished from its successor.
-        let suffix = hex(&Sha256::digest(key.der_bytes())[..4]);
+        let suffix = hex::encode(&Sha256::digest(key.der_bytes())[..4]);
         let cluster: String = cluster.chars().take(40).collect();
         params
             .distinguished_name
@@ -274,5 +273,5 @@ pub(super) fn random_bytes<const LENGTH: usize>() -> Result<[u8; LENGTH], PkiErr
 }
 
 pub(super) fn fingerprint(der: &[u8]) -> String {
-    hex(&Sha256::digest(der))
+    hex::encode(Sha256::digest(der))
 }

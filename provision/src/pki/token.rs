@@ -7,7 +7,6 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 use aws_lc_rs::hmac;
-use provision_base::text::hex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -165,8 +164,8 @@ impl TokenSecret {
     /// When the system provides no random numbers.
     pub(crate) fn generate() -> Result<TokenSecret, PkiError> {
         Ok(TokenSecret {
-            id: hex(&random_bytes::<6>()?),
-            secret: hex(&random_bytes::<32>()?),
+            id: hex::encode(random_bytes::<6>()?),
+            secret: hex::encode(random_bytes::<32>()?),
         })
     }
 
@@ -197,20 +196,20 @@ impl TokenSecret {
     /// Whether `proof` shows that the other side of the connection `binding` has this token's record.
     pub(super) fn verify_signer(&self, binding: &[u8], proof: &str) -> bool {
         let key = signer_proof_key(&key(&self.secret));
-        decode_hex(proof).is_some_and(|proof| hmac::verify(&key, binding, &proof).is_ok())
+        hex::decode(proof).is_ok_and(|proof| hmac::verify(&key, binding, &proof).is_ok())
     }
 
     /// Proves that the sender of `message` on the connection `binding` has the token.
     pub(super) fn proof(&self, binding: &[u8], message: &str) -> String {
         let tag = hmac::sign(&proof_key(&key(&self.secret)), &proof_input(binding, message));
-        hex(tag.as_ref())
+        hex::encode(tag.as_ref())
     }
 }
 
 impl StoredToken {
     /// Whether `proof` was made with this token for `message` on the connection `binding`.
     fn verify_proof(&self, binding: &[u8], message: &str, proof: &str) -> bool {
-        let Some(proof) = decode_hex(proof) else {
+        let Ok(proof) = hex::decode(proof) else {
             return false;
         };
         hmac::verify(&proof_key(&self.key), &proof_input(binding, message), &proof).is_ok()
@@ -331,7 +330,7 @@ impl TokenStore {
         token.hosts.insert(claim.host.to_owned());
         Ok(Redeemed {
             allowed: token.allowed.clone(),
-            signer_proof: hex(hmac::sign(&signer_proof_key(&token.key), claim.binding).as_ref()),
+            signer_proof: hex::encode(hmac::sign(&signer_proof_key(&token.key), claim.binding).as_ref()),
         })
     }
 }
@@ -348,7 +347,7 @@ pub(super) struct TokenClaim<'a> {
 }
 
 fn key(secret: &str) -> String {
-    hex(&Sha256::digest(format!("holdfast token {secret}")))
+    hex::encode(Sha256::digest(format!("holdfast token {secret}")))
 }
 
 fn proof_key(key: &str) -> hmac::Key {
@@ -362,16 +361,6 @@ fn signer_proof_key(key: &str) -> hmac::Key {
 
 fn proof_input(binding: &[u8], message: &str) -> Vec<u8> {
     [binding, message.as_bytes()].concat()
-}
-
-fn decode_hex(text: &str) -> Option<Vec<u8>> {
-    if !text.len().is_multiple_of(2) || !text.is_ascii() {
-        return None;
-    }
-    (0..text.len())
-        .step_by(2)
-        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).ok())
-        .collect()
 }
 
 fn is_allow_pattern(text: &str) -> bool {

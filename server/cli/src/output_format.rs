@@ -157,7 +157,8 @@ pub(super) fn format_columns(format: OutputFormat, columns: &[Column]) -> String
     }
 }
 
-/// Formats a table as etcd's tools do. Each row has a value for each title.
+/// Formats a table as etcd's tools do; `comfy-table` centres a title one column further right. Each row has a value for
+/// each title.
 pub(super) fn table(titles: &[&str], rows: &[Vec<String>]) -> String {
     let width = |(index, title): (usize, &&str)| {
         rows.iter()

@@ -448,13 +448,12 @@ impl Query {
     fn parse(text: &str) -> Query {
         let mut query = Query::default();
         let mut serializable = None;
-        for pair in text.split('&') {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            match percent_decode(name).as_str() {
-                "exclude" => query.exclude.push(percent_decode(value)),
+        for (name, value) in form_urlencoded::parse(text.as_bytes()) {
+            match &*name {
+                "exclude" => query.exclude.push(value.into_owned()),
                 "verbose" => query.verbose = true,
                 "serializable" => {
-                    serializable.get_or_insert(percent_decode(value) == "true");
+                    serializable.get_or_insert(value == "true");
                 }
                 _ => {}
             }
@@ -462,26 +461,6 @@ impl Query {
         query.serializable = serializable.unwrap_or(false);
         query
     }
-}
-
-/// Decodes percent-encoding; invalid sequences stay unchanged.
-fn percent_decode(text: &str) -> String {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&first, after)) = rest.split_first() {
-        let pair = after.get(..2).and_then(|pair| std::str::from_utf8(pair).ok());
-        let encoded = pair.filter(|pair| pair.bytes().all(|digit| digit.is_ascii_hexdigit()));
-        rest = after;
-        match (first, encoded) {
-            (b'%', Some(digits)) => {
-                bytes.push(u8::from_str_radix(digits, 16).expect("two hexadecimal digits"));
-                rest = &after[2..];
-            }
-            (b'+', _) => bytes.push(b' '),
-            _ => bytes.push(first),
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 #[cfg(test)]
@@ -496,7 +475,6 @@ mod tests {
         assert!(!Query::parse("serializable=false&serializable=true").serializable);
         assert!(!Query::parse("serializable=1").serializable);
         assert_eq!(Query::parse(""), Query::default());
-        assert_eq!(percent_decode("%zz%4"), "%zz%4");
-        assert_eq!(percent_decode("%ff"), "\u{fffd}");
+        assert_eq!(Query::parse("exclude=%zz%4&exclude=%ff").exclude, ["%zz%4", "\u{fffd}"]);
     }
 }

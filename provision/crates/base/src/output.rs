@@ -14,6 +14,7 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use textwrap::{Options, WordSplitter};
 
 use crate::exit_code::Exit;
 use crate::hint::{Hint, with_hints};
@@ -507,19 +508,12 @@ pub fn sanitize(text: &str) -> String {
 
 /// Wraps `text` into lines of at most `width` characters.
 pub fn wrap_text(text: &str, width: usize) -> Vec<String> {
-    let mut lines = vec![String::new()];
-    for word in text.split_whitespace() {
-        let line = lines.last_mut().expect("at least one line");
-        if line.is_empty() {
-            line.push_str(word);
-        } else if line.chars().count() + 1 + word.chars().count() <= width {
-            line.push(' ');
-            line.push_str(word);
-        } else {
-            lines.push(word.to_owned());
-        }
-    }
-    lines
+    let words = Vec::from_iter(text.split_whitespace()).join(" ");
+    // A path, a flag or a URL stays in one piece, so that it can be copied.
+    let options = Options::new(width)
+        .break_words(false)
+        .word_splitter(WordSplitter::NoHyphenation);
+    textwrap::wrap(&words, options).into_iter().map(String::from).collect()
 }
 
 fn merge(event: &mut Value, facts: &Value) {

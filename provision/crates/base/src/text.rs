@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use comfy_table::{Table, presets};
 use serde::Deserializer;
 use serde::de::{Error, Visitor};
 
@@ -35,12 +36,7 @@ pub fn pluralize(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Lower-case hexadecimal digits.
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// Quotes a word for a POSIX shell.
+/// Quotes a word for any login shell. `shlex` would put a backslash in double quotes, where csh does not unescape it.
 #[must_use]
 pub fn shell_quote(word: &str) -> String {
     let mut quoted = "'".to_owned();
@@ -67,15 +63,12 @@ pub fn shell_word(word: &str) -> String {
 /// The rows as lines, with each column as wide as its longest cell.
 #[must_use]
 pub fn align_columns<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String {
-    let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
-    let line = |row: &[String; COLUMNS]| {
-        let cells = row
-            .iter()
-            .enumerate()
-            .map(|(column, cell)| format!("{cell:<0$}  ", width(column)));
-        cells.collect::<String>().trim_end().to_owned()
-    };
-    rows.iter().map(line).collect::<Vec<_>>().join("\n")
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).add_rows(rows);
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 2));
+    }
+    table.trim_fmt()
 }
 
 /// Lists words as in a sentence: "a", "a and b", or "a, b and c".
@@ -84,5 +77,16 @@ pub fn list_words(words: &[impl AsRef<str>]) -> String {
     match &words[..] {
         [rest @ .., last] if !rest.is_empty() => format!("{} and {last}", rest.join(", ")),
         _ => words.concat(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_are_as_wide_as_their_cells_on_a_terminal() {
+        let rows = [["NAME", "ROLE", ""], ["größe", "-", ""]].map(|row| row.map(str::to_owned));
+        assert_eq!(align_columns(&rows), "NAME   ROLE\ngröße  -");
     }
 }

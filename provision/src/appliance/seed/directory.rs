@@ -5,7 +5,6 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use provision_base::text::hex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -171,7 +170,7 @@ fn paths(dir: &Path, name: &str) -> [PathBuf; 2] {
 
 fn digest(texts: &[String]) -> String {
     let digest = Sha256::digest(texts.concat());
-    hex(&digest)
+    hex::encode(digest)
 }
 
 fn write_private(path: &Path, content: &[u8]) -> Result<(), CommandError> {

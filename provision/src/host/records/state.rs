@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use provision_base::text::hex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -72,7 +71,7 @@ impl Sha256Hex {
     }
 
     pub(crate) fn from_digest(digest: &[u8]) -> Sha256Hex {
-        Sha256Hex(hex(digest))
+        Sha256Hex(hex::encode(digest))
     }
 
     pub(crate) fn as_str(&self) -> &str {

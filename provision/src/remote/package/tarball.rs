@@ -6,7 +6,6 @@ use std::path::Path;
 use flate2::bufread::GzDecoder;
 use md5::{Digest, Md5};
 use provision_base::elf;
-use provision_base::text::hex;
 
 use super::PackageError::Unsuitable;
 use super::tar::{self, Entry, EntryKind};
@@ -29,7 +28,7 @@ pub(super) fn read(path: &Path, content: &[u8]) -> Result<Package, PackageError>
             if elf::architecture(&entry.content) != Some(architecture) {
                 return Err(Unsuitable(format!("its {target} is not a binary for {architecture}")));
             }
-            sums.insert(target.to_owned(), hex(&Md5::digest(&entry.content)));
+            sums.insert(target.to_owned(), hex::encode(Md5::digest(&entry.content)));
         }
         Ok(())
     });

@@ -95,8 +95,8 @@ impl SnapshotFile {
             Err(CommandError::data(format!(
                 "{path} is damaged or truncated: its SHA-256 is {}, but the hash at offset \
                  {offset} is {}; {ADVICE}",
-                hex(&found),
-                hex(&expected)
+                hex::encode(found),
+                hex::encode(expected)
             )))
         }
     }
@@ -188,9 +188,9 @@ impl SnapshotWriter {
                 "the snapshot was truncated or corrupted in transit: received {} bytes with \
                  SHA-256 {}, but the last {} bytes are {}; {} {left}; try again",
                 self.size,
-                hex(&hash),
+                hex::encode(hash),
                 self.tail.len(),
-                hex(&self.tail),
+                hex::encode(&self.tail),
                 self.target.display()
             )));
         }
@@ -285,10 +285,6 @@ fn open_part(path: &Path) -> io::Result<Option<fs::File>> {
             return Ok(Some(file));
         }
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -125,25 +125,16 @@ fn flag(name: &str, value: impl AsRef<OsStr>) -> String {
 
 /// Quotes `word` for a POSIX shell. Bytes that are not UTF-8 come from `printf`, so that the result can be copied.
 fn shell_quote(word: &OsStr) -> String {
-    if let Some(text) = word.to_str() {
-        return quote_text(text);
+    if word.is_empty() {
+        return "''".to_owned();
     }
     let mut quoted = String::new();
     for chunk in word.as_bytes().utf8_chunks() {
-        quoted += &quote_text(chunk.valid());
+        quoted += &shlex::try_quote(chunk.valid()).expect("an argument has no NUL");
         for byte in chunk.invalid() {
             // Writing to a String cannot fail.
             let _ = write!(quoted, r#""$(printf '\{byte:o}')""#);
         }
     }
     quoted
-}
-
-fn quote_text(word: &str) -> String {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/.,:_-@+".contains(letter);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use serde::Serialize;
 
 use crate::artifacts::additions::CustomizationRecord;
@@ -369,16 +370,14 @@ fn serial_number(sha256: &str) -> String {
 }
 
 /// Percent-encoding for package URLs: a colon is kept, a plus sign is encoded.
-fn percent_encode(text: &str) -> String {
-    let mut safe = String::new();
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b".-_~:".contains(&byte) {
-            safe.push(char::from(byte));
-        } else {
-            write!(safe, "%{byte:02X}").expect("a string takes everything");
-        }
-    }
-    safe
+fn percent_encode(text: &str) -> PercentEncode<'_> {
+    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'.')
+        .remove(b'-')
+        .remove(b'_')
+        .remove(b'~')
+        .remove(b':');
+    utf8_percent_encode(text, ENCODED)
 }
 
 #[cfg(test)]

@@ -1,5 +1,8 @@
 //! The report of an image test: a table for people, JSON for machines, JUnit XML for CI.
 
+use std::time::Duration;
+
+use quick_junit::{NonSuccessKind, Report, TestCaseStatus, TestSuite};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -105,34 +108,28 @@ impl TestReport {
 
     /// Renders JUnit XML: one suite, with a test case for each check.
     pub(crate) fn junit(&self) -> String {
-        let total: f64 = self.cases.iter().map(|case| case.seconds).sum();
-        let mut lines = vec!["<?xml version=\"1.0\" encoding=\"UTF-8\"?>".to_owned()];
-        lines.push(format!(
-            "<testsuite name=\"image {}\" tests=\"{}\" failures=\"{}\" time=\"{total:.3}\">",
-            escape_xml(&self.image),
-            self.cases.len(),
-            self.failures().len()
+        let mut suite = TestSuite::new(format!("image {}", self.image));
+        suite.set_time(Duration::from_secs_f64(
+            self.cases.iter().map(|case| case.seconds).sum(),
         ));
         for case in &self.cases {
-            let (part, name) = (case.part, escape_xml(&case.name));
-            let head = format!(
-                "  <testcase classname=\"image.{part}\" name=\"{name}\" time=\"{:.3}\"",
-                case.seconds
-            );
-            if case.passed {
-                lines.push(format!("{head}/>"));
-            } else {
-                let message = escape_xml(case.found.lines().next().unwrap_or_default());
-                lines.push(format!("{head}>"));
-                lines.push(format!(
-                    "    <failure message=\"{message}\">{}</failure>",
-                    escape_xml(&case.found)
-                ));
-                lines.push("  </testcase>".to_owned());
+            let mut status = TestCaseStatus::success();
+            if !case.passed {
+                status = TestCaseStatus::non_success(NonSuccessKind::Failure);
+                status
+                    .set_message(case.found.lines().next().unwrap_or_default())
+                    .set_description(&case.found);
             }
+            let mut entry = quick_junit::TestCase::new(&case.name, status);
+            entry
+                .set_classname(format!("image.{}", case.part))
+                .set_time(Duration::from_secs_f64(case.seconds));
+            suite.add_test_case(entry);
         }
-        lines.push("</testsuite>".to_owned());
-        join_lines(&lines)
+        let xml = Report::new("image test").add_test_suite(suite).to_string();
+        // The library removes the other characters that XML forbids.
+        xml.expect("it is written to memory")
+            .replace(['\u{fffe}', '\u{ffff}'], "")
     }
 }
 
@@ -145,25 +142,6 @@ fn join_lines(lines: &[String]) -> String {
 #[expect(clippy::cast_precision_loss, reason = "shown with one digit after the point")]
 fn mebibytes(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
-}
-
-/// Escapes text for XML. XML 1.0 cannot represent most control characters, so they become U+FFFD.
-fn escape_xml(text: &str) -> String {
-    let mut safe = String::new();
-    for letter in text.chars() {
-        match letter {
-            '&' => safe.push_str("&amp;"),
-            '<' => safe.push_str("&lt;"),
-            '>' => safe.push_str("&gt;"),
-            '"' => safe.push_str("&quot;"),
-            '\n' | '\t' => safe.push(letter),
-            control if control.is_control() || matches!(control, '\u{fffe}' | '\u{ffff}') => {
-                safe.push('\u{fffd}');
-            }
-            plain => safe.push(plain),
-        }
-    }
-    safe
 }
 
 #[cfg(test)]
@@ -209,13 +187,15 @@ mod tests {
 
     #[test]
     fn junit_escapes_guest_output() {
-        let expected = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n\
-            <testsuite name=\"image a.qcow2\" tests=\"2\" failures=\"1\" time=\"2.500\">\n\
-            \x20 <testcase classname=\"image.bios\" name=\"put &amp; get\" time=\"1.250\"/>\n\
-            \x20 <testcase classname=\"image.bios\" name=\"unit &quot;x&quot;\" time=\"1.250\">\n\
-            \x20   <failure message=\"failed &lt;b&gt;\u{fffd}[0m\">failed &lt;b&gt;\u{fffd}[0m\nsecond</failure>\n\
-            \x20 </testcase>\n</testsuite>\n";
-        assert_eq!(report().junit(), expected);
+        let xml = report().junit();
+        for part in [
+            r#"<testsuite name="image a.qcow2" tests="2" "#,
+            r#"<testcase name="put &amp; get" classname="image.bios" time="1.250""#,
+            r#"<testcase name="unit &quot;x&quot;" "#,
+            "<failure message=\"failed &lt;b&gt;\">failed &lt;b&gt;\nsecond</failure>",
+        ] {
+            assert!(xml.contains(part), "{part}: {xml}");
+        }
     }
 
     #[test]

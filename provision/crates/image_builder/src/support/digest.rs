@@ -2,7 +2,6 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use provision_base::text::hex;
 use sha2::{Digest, Sha256};
 
 use crate::support::error::{ImageError, file_error};
@@ -23,7 +22,7 @@ pub(crate) fn of_reader(mut source: impl Read) -> io::Result<String> {
     loop {
         let read = source.read(&mut chunk)?;
         if read == 0 {
-            return Ok(hex(&hasher.finalize()));
+            return Ok(hex::encode(hasher.finalize()));
         }
         hasher.update(&chunk[..read]);
     }
@@ -37,7 +36,7 @@ pub(crate) fn of_parts<P: AsRef<[u8]>>(parts: impl IntoIterator<Item = P>) -> St
         hasher.update((part.len() as u64).to_le_bytes());
         hasher.update(part);
     }
-    hex(&hasher.finalize())
+    hex::encode(hasher.finalize())
 }
 
 #[cfg(test)]
