@@ -1,39 +1,34 @@
 //! Reads a Debian package: an ar archive with `debian-binary`, `control.tar` and `data.tar`, as in deb(5).
-//!
-//! ```text
-//! "!<arch>\n" | { name 16 | … | decimal size 10 at 48 | "`\n" | content, padded to an even size }
-//! ```
 
+use std::ffi::OsStr;
 use std::io::{self, Read};
 use std::path::Path;
 
 use flate2::bufread::GzDecoder;
 use provision_base::subprocess::{Subprocess, SubprocessError};
 
-use super::{BINARIES, Format, Package, PackageError, tar};
+use super::{BINARIES, Format, Package, PackageError};
 use crate::host::records::state::Sha256Hex;
 
 pub(super) const MAGIC: &[u8] = b"!<arch>\n";
-const HEADER_BYTES: usize = 60;
 /// Our control archive has about 30 KiB.
 const CONTROL_BYTES_MAX: u64 = 16 << 20;
 
 pub(super) fn read(path: &Path, content: &[u8]) -> Result<Package, PackageError> {
-    let find = |name: &str| member(content, name).ok_or_else(|| io::Error::other(format!("{name} is incomplete")));
-    let (suffix, compressed) = find("control.tar")?;
-    find("data.tar")?;
+    let (suffix, compressed) = member(content, "control.tar")?;
+    member(content, "data.tar")?;
 
-    let control = decompress_control(path, suffix, compressed)?;
+    let control = decompress_control(path, &suffix, &compressed)?;
     let (mut fields, mut sums) = (String::new(), String::new());
-    tar::for_each_entry(control.as_slice(), |entry| {
-        let text = String::from_utf8_lossy(&entry.content).into_owned();
-        match entry.path.trim_start_matches("./") {
-            "control" => fields = text,
-            "md5sums" => sums = text,
+    for entry in tar::Archive::new(control.as_slice()).entries()? {
+        let entry = entry?;
+        let name = entry.path()?.into_owned();
+        match name.file_name().and_then(OsStr::to_str) {
+            Some("control") => fields = io::read_to_string(entry)?,
+            Some("md5sums") => sums = io::read_to_string(entry)?,
             _ => {}
         }
-        Ok(())
-    })?;
+    }
 
     let field = |name: &str| {
         let value = fields.lines().find_map(|line| line.strip_prefix(name));
@@ -62,17 +57,18 @@ pub(super) fn read(path: &Path, content: &[u8]) -> Result<Package, PackageError>
 }
 
 /// Finds the member whose name begins with `prefix`, and returns the rest of its name and its content.
-fn member<'a>(archive: &'a [u8], prefix: &str) -> Option<(&'a str, &'a [u8])> {
-    let mut rest = archive.strip_prefix(MAGIC)?;
-    loop {
-        let (header, body) = rest.split_at_checked(HEADER_BYTES)?;
-        let name = str::from_utf8(&header[..16]).ok()?.trim_end_matches([' ', '/']);
-        let size: usize = str::from_utf8(&header[48..58]).ok()?.trim().parse().ok()?;
-        if let Some(suffix) = name.strip_prefix(prefix) {
-            return Some((suffix, body.get(..size)?));
+fn member(content: &[u8], prefix: &str) -> io::Result<(String, Vec<u8>)> {
+    let mut archive = ar::Archive::new(content);
+    while let Some(mut entry) = archive.next_entry().transpose()? {
+        if let Some(suffix) = entry.header().identifier().strip_prefix(prefix.as_bytes()) {
+            let suffix = String::from_utf8_lossy(suffix).into_owned();
+            let mut bytes = Vec::new();
+            if entry.read_to_end(&mut bytes)? as u64 == entry.header().size() {
+                return Ok((suffix, bytes));
+            }
         }
-        rest = body.get(size.next_multiple_of(2)..)?;
     }
+    Err(io::Error::other(format!("{prefix} is incomplete")))
 }
 
 fn decompress_control(package: &Path, suffix: &str, compressed: &[u8]) -> Result<Vec<u8>, PackageError> {

@@ -4,7 +4,6 @@
 //! of their binaries.
 
 mod deb;
-mod tar;
 mod tarball;
 #[cfg(test)]
 mod tests;

@@ -83,11 +83,11 @@ fn damaged_tarball_is_refused() {
     check("tar -b 1 -c $top | head -c -1024 | gzip >package", Err("truncated"));
     check(
         "tar -c $top | sed 1s/0000755/0000777/ | gzip >package",
-        Err("invalid tar header"),
+        Err("checksum mismatch"),
     );
     check(
         "truncate -s 2G large; tar -c large | head -c 512 | gzip >package",
-        Err("invalid tar header"),
+        Err("truncated"),
     );
 }
 
