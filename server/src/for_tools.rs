@@ -5,4 +5,5 @@ pub use crate::rpc::prefix::prefix_range;
 pub use crate::rpc::wire;
 pub use crate::startup::bootstrap::{QueryError, bootstrap_entries, first_members, own_member};
 pub use crate::sys::clock;
+pub use crate::telemetry::logging::format_size;
 pub use crate::telemetry::usage::{KeyUsage, UsageByPrefix, directory, total};

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use clap::ValueEnum;
 use holdfast_server::console;
+use holdfast_server::for_tools::format_size;
 
 use crate::keys::display;
 
@@ -112,7 +113,7 @@ impl ColumnValue {
         match self {
             ColumnValue::Number(number) => number.to_string(),
             ColumnValue::Hash(hash) => format!("{hash:x}"),
-            ColumnValue::Bytes(bytes) => decimal_size(*bytes),
+            ColumnValue::Bytes(bytes) => format_size(*bytes),
             ColumnValue::Text(text) => text.clone(),
         }
     }
@@ -196,62 +197,12 @@ pub(super) fn pluralize(count: usize, noun: &str) -> String {
 
 /// A size in binary units with one decimal place, as `provision` shows it.
 pub(super) fn binary_size(bytes: u64) -> String {
-    let mut units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter();
-    let Some((shift, unit)) = units.find(|(shift, _)| bytes >> shift > 0) else {
-        return format!("{bytes} B");
-    };
-    let tenths = (u128::from(bytes) * 10 + (1 << (shift - 1))) >> shift;
-    format!("{}.{} {unit}", tenths / 10, tenths % 10)
-}
-
-/// A size in decimal units: below ten with one decimal place, otherwise with none. Only for output that must equal that
-/// of etcd's tools.
-pub(super) fn decimal_size(bytes: u64) -> String {
-    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    if bytes < 10 {
-        return format!("{bytes} B");
-    }
-    let mut unit = 0;
-    let mut scale = 1_u128;
-    while unit + 1 < UNITS.len() && u128::from(bytes) >= scale * 1000 {
-        unit += 1;
-        scale *= 1000;
-    }
-    let tenths = (u128::from(bytes) * 10 + scale / 2) / scale;
-    match tenths {
-        0..100 => format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit]),
-        // Round half to even, like printf.
-        _ => {
-            let (whole, rest) = (tenths / 10, tenths % 10);
-            let up = rest > 5 || (rest == 5 && whole % 2 == 1);
-            format!("{} {}", whole + u128::from(up), UNITS[unit])
-        }
-    }
+    bytesize::ByteSize(bytes).to_string()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn size_rounding_matches_etcd_tools() {
-        let cases = [
-            (0, "0 B"),
-            (9, "9 B"),
-            (10, "10 B"),
-            (999, "999 B"),
-            (1_000, "1.0 kB"),
-            (9_949, "9.9 kB"),
-            (9_950, "10 kB"),
-            (20_480, "20 kB"),
-            (16_801_792, "17 MB"),
-            (999_999, "1000 kB"),
-            (u64::MAX, "18 EB"),
-        ];
-        for (bytes, expected) in cases {
-            assert_eq!(decimal_size(bytes), expected, "{bytes}");
-        }
-    }
 
     #[test]
     fn columns_render_in_every_format() {

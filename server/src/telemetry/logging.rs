@@ -377,7 +377,7 @@ pub(crate) fn json_list(texts: &[String]) -> String {
 }
 
 /// A size in etcd's format: `20 kB`.
-pub(crate) fn format_size(bytes: u64) -> String {
+pub fn format_size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {
         return format!("{bytes} B");
@@ -488,6 +488,8 @@ mod tests {
         let texts = [0, 9, 10, 999, 1000, 20_480, 1_000_000, 82_854_982].map(format_size);
         let expected = ["0 B", "9 B", "10 B", "999 B", "1.0 kB", "20 kB", "1.0 MB", "83 MB"];
         assert_eq!(texts, expected);
+        let rounded = [9_949, 9_950, 16_801_792, 999_999, u64::MAX].map(format_size);
+        assert_eq!(rounded, ["9.9 kB", "10 kB", "17 MB", "1000 kB", "18 EB"]);
     }
 
     #[test]

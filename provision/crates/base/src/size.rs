@@ -48,15 +48,7 @@ impl ByteSize {
 
     /// Formats the size for humans, with one decimal place in the largest unit that fits.
     pub fn rounded(self) -> String {
-        let (name, unit) = UNITS
-            .iter()
-            .find(|(_, unit)| self.0 >= *unit)
-            .copied()
-            .unwrap_or(("B", 1));
-        if unit == 1 {
-            return format!("{} B", self.0);
-        }
-        format!("{:.1} {name}", self.0 as f64 / unit as f64)
+        bytesize::ByteSize(self.0).to_string()
     }
 }
 

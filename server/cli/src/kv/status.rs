@@ -3,6 +3,7 @@
 use std::io::IsTerminal;
 
 use futures_util::future::join_all;
+use holdfast_server::for_tools::format_size;
 use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{MemberListRequest, StatusRequest, StatusResponse};
@@ -11,7 +12,7 @@ use tokio::time::timeout_at;
 use super::output::{JsonObject, field, json_array, print_line, print_lines, quoted_field};
 use crate::client::{ClientArguments, Connection, block_on};
 use crate::failover::{ANY_KEY, Consistency};
-use crate::output_format::{OutputArguments, OutputFormat, decimal_size, table};
+use crate::output_format::{OutputArguments, OutputFormat, table};
 use crate::program_name::ProgramName;
 use crate::{CommandError, ToolExit};
 
@@ -205,7 +206,7 @@ async fn query(client: &ClientArguments, endpoint: &str, requires_tls: bool) -> 
 
 fn row(endpoint: &str, status: &StatusResponse) -> Vec<String> {
     let id = status.header.map_or(0, |header| header.member_id);
-    let size = |bytes: i64| decimal_size(bytes.try_into().unwrap_or_default());
+    let size = |bytes: i64| format_size(bytes.try_into().unwrap_or_default());
     let in_use = status.db_size_in_use.saturating_mul(100).checked_div(status.db_size);
     let downgrade = status.downgrade_info.clone().unwrap_or_default();
     vec![

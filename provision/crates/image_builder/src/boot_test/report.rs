@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use provision_base::size::ByteSize;
 use quick_junit::{NonSuccessKind, Report, TestCaseStatus, TestSuite};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -71,12 +72,12 @@ impl TestReport {
             lines.push(format!("skip  {skipped}"));
         }
         let figures = &self.figures;
-        let [file_mib, disk_mib] = [figures.image_bytes, figures.disk_bytes].map(mebibytes);
+        let [file, disk] = [figures.image_bytes, figures.disk_bytes].map(|size| ByteSize::from_bytes(size).rounded());
         lines.extend([
             String::new(),
             format!("image               {}", self.image),
-            format!("size of the file    {file_mib:.1} MiB"),
-            format!("size of the disk    {disk_mib:.1} MiB"),
+            format!("size of the file    {file}"),
+            format!("size of the disk    {disk}"),
             format!("sha256              {}", figures.sha256),
             format!("accelerator         {}", figures.accelerator),
         ]);
@@ -137,11 +138,6 @@ impl TestReport {
 fn join_lines(lines: &[String]) -> String {
     let terminated = |line: &String| format!("{}\n", line.trim_end());
     lines.iter().map(terminated).collect()
-}
-
-#[expect(clippy::cast_precision_loss, reason = "shown with one digit after the point")]
-fn mebibytes(bytes: u64) -> f64 {
-    bytes as f64 / f64::from(1 << 20)
 }
 
 #[cfg(test)]

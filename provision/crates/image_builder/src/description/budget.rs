@@ -68,7 +68,9 @@ impl Budget {
         let Some(limit) = self.file_bytes else {
             return Ok("no budget".to_owned());
         };
-        let usage = format!("{} of {}", mebibytes(bytes), mebibytes(limit));
+        let usage = [bytes, limit]
+            .map(|size| ByteSize::from_bytes(size).rounded())
+            .join(" of ");
         if bytes <= limit {
             return Ok(usage);
         }
@@ -104,11 +106,6 @@ fn over_budget(image: &str, what: &str, usage: &str) -> ImageError {
         what: what.to_owned(),
         usage: usage.to_owned(),
     }
-}
-
-fn mebibytes(bytes: u64) -> String {
-    let kibibytes = u32::try_from(bytes >> 10).unwrap_or(u32::MAX);
-    format!("{:.1} MiB", f64::from(kibibytes) / 1024.0)
 }
 
 #[cfg(test)]
