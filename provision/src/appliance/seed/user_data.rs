@@ -121,6 +121,7 @@ fn certificate_names(HostEntry { name, spec, .. }: &HostEntry) -> Vec<String> {
 }
 
 fn render(host: &SeededHost<'_>, document: &SeedDocument) -> Result<String, CommandError> {
+    // The record of a set has the digest of this text, so the layout of a YAML library would invalidate existing seeds.
     // JSON is valid YAML.
     let name = Value::from(host.entry.name.as_str());
     let mut text = format!(

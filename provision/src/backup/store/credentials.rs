@@ -4,10 +4,12 @@
 //!   `aws_secret_access_key = ...` and optionally `aws_session_token = ...`.
 //! - For Azure, the connection string that its portal shows.
 
+use configparser::ini::Ini;
+
 use super::StoreError;
 
 /// The credentials for signing S3 requests.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct AmazonKeys {
     pub(super) id: String,
     pub(super) secret: String,
@@ -60,31 +62,47 @@ fn unquoted(value: &str) -> &str {
 /// The profile to use if none is configured.
 const DEFAULT_PROFILE: &str = "default";
 
-/// A section of the file.
-#[derive(Debug)]
-struct Profile<'a> {
-    /// The profile's name; empty for the lines before the first section.
-    name: &'a str,
-    lines: Vec<(&'a str, &'a str)>,
-}
-
 /// Returns the keys of the given profile. If no profile is given, uses `[default]`, or, if `[default]` has no keys, the
 /// first profile that has keys. `source` is the name of the file.
 pub(super) fn parse_amazon(text: &str, profile: Option<&str>, source: &str) -> Result<AmazonKeys, StoreError> {
-    let profiles = profiles(text);
-    let named = |name: &str| profiles.iter().find(|it| it.name == name);
+    // Lines before the first section belong to `[default]`.
+    let mut ini = Ini::new_cs();
+    ini.set_inline_comment_symbols(Some(&[]));
+    let sections = ini
+        .read(text.to_owned())
+        .map_err(|why| StoreError::Setup(format!("{source}: {why}")))?;
+
+    let mut profiles = Vec::new();
+    for (section, lines) in &sections {
+        let value = |name: &str| {
+            let (_, value) = lines.iter().find(|(key, _)| key.eq_ignore_ascii_case(name))?;
+            Some(unquoted(value.as_deref()?).to_owned()).filter(|value| !value.is_empty())
+        };
+        let token = value("aws_session_token");
+        let keys = value("aws_access_key_id").zip(value("aws_secret_access_key"));
+        // Section names in `~/.aws/config` start with `profile`.
+        let name = section.strip_prefix("profile ").unwrap_or(section).trim();
+        profiles.push((name, keys.map(|(id, secret)| AmazonKeys { id, secret, token })));
+    }
+
+    let named = |wanted: &str| {
+        profiles
+            .iter()
+            .find(|(name, _)| *name == wanted)
+            .map(|(_, keys)| keys.clone())
+    };
     let found = match profile {
-        Some(name) => {
-            let profile = named(name).ok_or_else(|| StoreError::NoProfile {
-                place: source.to_owned(),
-                profile: name.to_owned(),
-                known: profile_names(&profiles),
-            })?;
-            profile.credentials()
-        }
+        Some(name) => named(name).ok_or_else(|| StoreError::NoProfile {
+            place: source.to_owned(),
+            profile: name.to_owned(),
+            known: match Vec::from_iter(profiles.iter().map(|(name, _)| *name)).join(", ") {
+                names if names.is_empty() => "no profiles".to_owned(),
+                names => names,
+            },
+        })?,
         None => named(DEFAULT_PROFILE)
-            .and_then(Profile::credentials)
-            .or_else(|| profiles.iter().find_map(Profile::credentials)),
+            .flatten()
+            .or_else(|| profiles.iter().find_map(|(_, keys)| keys.clone())),
     };
     found.ok_or_else(|| StoreError::NoCredentials {
         place: match profile {
@@ -95,66 +113,12 @@ pub(super) fn parse_amazon(text: &str, profile: Option<&str>, source: &str) -> R
     })
 }
 
-fn profile_names(profiles: &[Profile<'_>]) -> String {
-    let names: Vec<&str> = profiles
-        .iter()
-        .map(|profile| profile.name)
-        .filter(|name| !name.is_empty())
-        .collect();
-    if names.is_empty() {
-        "no profiles".to_owned()
-    } else {
-        names.join(", ")
-    }
-}
-
-fn profiles(text: &str) -> Vec<Profile<'_>> {
-    let mut profiles = vec![Profile {
-        name: "",
-        lines: Vec::new(),
-    }];
-    for line in text.lines().map(str::trim) {
-        if line.starts_with(['#', ';']) {
-            continue;
-        }
-        let name = line.strip_prefix('[').and_then(|it| it.split_once(']'));
-        if let Some((name, _)) = name {
-            let name = name.trim();
-            profiles.push(Profile {
-                // Section names in `~/.aws/config` start with `profile`, so that prefix is removed.
-                name: name.strip_prefix("profile ").unwrap_or(name).trim(),
-                lines: Vec::new(),
-            });
-        } else if let (Some((key, value)), Some(last)) = (line.split_once('='), profiles.last_mut()) {
-            last.lines.push((key.trim(), unquoted(value)));
-        }
-    }
-    profiles
-}
-
-impl Profile<'_> {
-    fn credentials(&self) -> Option<AmazonKeys> {
-        let value = |name: &str| {
-            let found = self
-                .lines
-                .iter()
-                .find(|(key, value)| key.eq_ignore_ascii_case(name) && !value.is_empty());
-            found.map(|(_, value)| (*value).to_owned())
-        };
-        Some(AmazonKeys {
-            id: value("aws_access_key_id")?,
-            secret: value("aws_secret_access_key")?,
-            token: value("aws_session_token"),
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const MANY: &str = "[archive]\r\naws_access_key_id = A1\r\naws_secret_access_key = s1\r\n\
-        ; old\n[default]\naws_access_key_id = D1\n# aws_access_key_id = D0\naws_secret_access_key=S/+K=\n\
+        ; old\n[default]\naws_access_key_id = D1\n  # aws_access_key_id = D0\naws_secret_access_key=S/+K=\n\
         aws_session_token = t\n[profile empty]\nregion = x\n";
 
     fn key(text: &str, profile: Option<&str>) -> Result<String, String> {
