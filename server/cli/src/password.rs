@@ -23,7 +23,8 @@ pub(crate) fn read() -> Option<String> {
     read_line(&standard_input()?)
 }
 
-/// Reads a password from the terminal without echo; `None` if nobody would see the prompt.
+/// Reads a password from the terminal without echo; `None` if nobody would see the prompt. `rpassword` prompts
+/// before it turns the echo off, and drops tabs from a password.
 pub(crate) fn prompt(user: &str) -> Option<String> {
     let terminal = if io::stdin().is_terminal() {
         standard_input()?

@@ -1,5 +1,5 @@
 //! Reports the state of the server to systemd by the protocol of sd_notify: datagrams of `KEY=value` lines to the
-//! socket that `NOTIFY_SOCKET` names.
+//! socket that `NOTIFY_SOCKET` names. The `sd-notify` crate reaches no abstract socket, and blocks while systemd is busy.
 
 use std::ffi::{OsStr, OsString};
 use std::io;

@@ -14,6 +14,9 @@ use crate::artifacts::crates::{CrateId, LinkedCrates};
 use crate::artifacts::manifest::{BinaryInfo, Manifest, Package};
 
 /// The SBOM document. It is reproducible: the same inputs give the same output.
+///
+/// `cyclonedx-bom` has these types too, but takes 30 CPU seconds to compile, and needs a crate whose licence
+/// `deny.toml` does not allow.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Sbom {

@@ -173,7 +173,7 @@ fn public_cas() -> Result<Vec<u8>, ImageError> {
     Ok(files.iter().map(read).collect::<Result<Vec<_>, _>>()?.join(&b'\n'))
 }
 
-/// `layer` is the digest of the uncompressed layer.
+/// `layer` is the digest of the uncompressed layer. The types of `oci-spec` have no place for `Healthcheck`.
 fn configuration(version: &str, architecture: &str, layer: &str) -> Value {
     let created = timespec::format_utc(build_time());
     json!({
