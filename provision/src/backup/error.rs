@@ -7,7 +7,7 @@ use crate::command::{ErrorKind, Failure, Hint, shell_command};
 use crate::config::ByteSize;
 use crate::host::{HostError, ToolError};
 
-/// Stored records and other releases have these words, by which `is_lack_of_space` knows the cause.
+/// Stored records have these words, by which `is_lack_of_space` knows the cause.
 const LACK_OF_SPACE: &str = "not enough space";
 
 #[derive(Debug, thiserror::Error)]
@@ -171,8 +171,8 @@ impl Failure for BackupError {
     }
 }
 
-/// Whether `text` gives a lack of space as the reason for a failure. The server's tools, the records of drills and hosts of
-/// earlier releases report that only as text.
+/// Whether `text` gives a lack of space as the reason for a failure. The server's tools and the records of drills report
+/// that only as text.
 pub(crate) fn is_lack_of_space(text: &str) -> bool {
     let is_errno = |errno| text.contains(&format!("(os error {errno})"));
     text.contains(LACK_OF_SPACE)

@@ -72,12 +72,21 @@ impl Member {
         }
     }
 
-    /// An unknown condition without a `login` to examine is that of a host with another release.
+    /// The member on a host whose report this release does not read. `exit` is the verdict of that host's own `status`.
+    pub(crate) fn of_other_release(name: &str, release: &str, exit: Exit) -> Member {
+        let why = format!("it has release {release}");
+        let problem = format!(
+            "its own status, of release {release}, ends with exit code {}",
+            exit.code()
+        );
+        Member {
+            host_error: (exit != Exit::Done).then_some((exit, problem)),
+            other_release: Some(why.clone()),
+            ..Member::unobserved(name, Condition::Unknown(why), None)
+        }
+    }
+
     pub(crate) fn unobserved(name: &str, condition: Condition, login: Option<ShellCommand>) -> Member {
-        let other_release = match (&condition, &login) {
-            (Condition::Unknown(why), None) => Some(why.clone()),
-            _ => None,
-        };
         Member {
             name: name.to_owned(),
             condition,
@@ -86,7 +95,7 @@ impl Member {
             observation: None,
             login,
             host_error: None,
-            other_release,
+            other_release: None,
         }
     }
 

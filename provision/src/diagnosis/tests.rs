@@ -500,10 +500,7 @@ fn with_other_release(hosts: &Hosts, current: usize, exit: Exit) -> Diagnosis {
                 },
             );
         }
-        Member {
-            host_error: (exit != Exit::Done).then(|| (exit, "its own sentence".to_owned())),
-            ..Member::unobserved(name, Condition::Unknown("it has release 0.5.0".to_owned()), None)
-        }
+        Member::of_other_release(name, "0.5.0", exit)
     };
     let members = NAMES.into_iter().enumerate().map(member).collect();
     Situation::new(Some("c.toml".to_owned()), members).diagnose_with_claims()
@@ -526,7 +523,7 @@ fn hosts_of_another_release_are_not_proven_and_keep_their_exit_code() {
 
         for exit in [Exit::Unhealthy, Exit::ChangesPending, Exit::BadConfiguration] {
             let diagnosis = with_other_release(&Hosts::healthy(), current, exit);
-            let has_verdict = |finding: &Finding| finding.summary().contains("c (its own sentence)");
+            let has_verdict = |finding: &Finding| finding.summary().contains("c (its own status, of release 0.5.0");
             assert!(diagnosis.findings.iter().any(has_verdict), "{diagnosis:?}");
             assert_eq!(diagnosis.exit(), exit);
         }

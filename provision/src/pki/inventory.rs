@@ -1,6 +1,5 @@
 //! A summary of a host's certificates without secrets, from which `provision deploy` tells which hosts need new ones.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::client::SignerRecord;
@@ -12,14 +11,13 @@ use super::{
 use crate::config::{Cluster, LeafRole, Spec, TlsMode};
 
 /// Certificates are identified by their SHA-256.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct PkiInventory {
     /// The trusted CAs.
     pub(crate) trusted: Vec<String>,
     /// The CA whose key is on this host.
     pub(crate) authority: Option<String>,
     /// When that CA was created, in Unix seconds.
-    #[serde(default)]
     pub(crate) authority_created: Option<u64>,
     /// The peer certificates with which hosts without the key can renew here.
     pub(crate) renewable: Vec<String>,
@@ -31,14 +29,10 @@ pub(crate) struct PkiInventory {
     /// The names that the host's certificates must contain.
     pub(crate) names: Vec<String>,
     /// The text of `ca.crt`.
-    #[serde(default)]
     pub(crate) bundle: String,
-    #[serde(default)]
     pub(crate) rotation: Option<Rotation>,
-    #[serde(default)]
     pub(crate) applications: Applications,
-    /// On a host that trusts no CA: the one that its newest backup records. Absent before 0.5.0.
-    #[serde(default)]
+    /// On a host that trusts no CA: the one that its newest backup records.
     pub(crate) recorded: Option<RecordedCa>,
 }
 

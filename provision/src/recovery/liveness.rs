@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use provision_base::text::list_words;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::decision::{Decision, Way};
@@ -20,13 +19,13 @@ use crate::diagnosis::Situation;
 use crate::survey::{SourceKind, UnreadKind};
 
 /// The result of a request to the peer port of a member.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Contact {
     pub(super) name: String,
     pub(super) response: Response,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Response {
     /// No connection was established, for this reason.
@@ -38,13 +37,13 @@ pub(super) enum Response {
 }
 
 /// What the log archive in the bucket says about its cluster. It grows only while there is a quorum.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ArchiveActivity {
     /// The time up to which it reaches.
     pub(super) end: Option<UnixTime>,
     pub(super) has_grown: bool,
     /// Why it is unknown whether the archive grows.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) error: Option<String>,
 }
 

@@ -24,9 +24,6 @@ pub(crate) enum WarningTopic {
     Disabled,
     /// Another file overrides a setting, or has no effect.
     DropIn,
-    /// A topic of a later release.
-    #[serde(other)]
-    Other,
 }
 
 impl WarningTopic {
@@ -37,7 +34,6 @@ impl WarningTopic {
             WarningTopic::Schedule => "schedule",
             WarningTopic::Disabled => "disabled",
             WarningTopic::DropIn => "drop-in",
-            WarningTopic::Other => "config",
         }
     }
 
@@ -70,9 +66,5 @@ mod tests {
             let topic = WarningTopic::deserialize(json!(name)).expect("a topic");
             assert_eq!((json!(topic), topic.phase()), (json!(name), name));
         }
-        assert_eq!(
-            WarningTopic::deserialize(json!("later")).ok(),
-            Some(WarningTopic::Other)
-        );
     }
 }

@@ -1,11 +1,8 @@
 //! The places that have data of a cluster, and how two of them are ordered.
-//!
-//! Hosts send these types to the operator's machine, which may run another release. So a new key needs a default.
 
 use std::cmp::Ordering;
 
 use provision_base::text::pluralize;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::ahead::terms::TermWrites;
@@ -26,7 +23,7 @@ pub(crate) enum Reading {
 }
 
 /// All that one host can read.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Survey {
     pub(crate) sources: Vec<Source>,
     pub(crate) unread: Vec<Unread>,
@@ -37,18 +34,17 @@ pub(crate) struct Survey {
     /// The data with which this host has last restored or recovered a cluster.
     pub(crate) ancestor: Option<Ancestor>,
     /// Why the record of that data cannot be read.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ancestor_error: Option<String>,
     /// The stored writes that the member lacks, unless the operator has given them up.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ahead: Option<Ahead>,
     /// When the member's revisions were written, oldest first.
-    #[serde(default)]
     pub(crate) terms: Vec<TermWrites>,
 }
 
 /// Data with which a cluster can continue.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Source {
     pub(crate) kind: SourceKind,
     pub(crate) description: String,
@@ -57,23 +53,23 @@ pub(crate) struct Source {
     /// Whether the data was read. If not, the position comes from a listing, and its revision is a lower bound.
     pub(crate) is_verified: bool,
     /// The cluster's CA at the time of a backup.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ca_fingerprint: Option<String>,
-    /// The bytes of its snapshot. Unknown for a listing, and from releases before 0.5.0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The bytes of its snapshot. Unknown for a listing.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) size: Option<u64>,
     /// The bytes that its host has for a restore, while it keeps the snapshot.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) available: Option<u64>,
 }
 
 /// Of two sources with the same data, the first kind is preferred.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum SourceKind {
     Member,
     /// Also the database of a member that has lost its log, with as much of the archive as continues it. Neither can
-    /// start as it is, and earlier releases know no other kind for that.
+    /// start as it is.
     MemberAndArchive,
     Backup,
     BackupAndArchive,
@@ -82,7 +78,7 @@ pub(crate) enum SourceKind {
 }
 
 /// Where data ends.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Position {
     /// The Raft term and the index of the last entry. Each is 0 if it is unknown.
     pub(crate) term: u64,
@@ -94,20 +90,18 @@ pub(crate) struct Position {
 }
 
 /// The point at which a restore or recovery has left the log of an incarnation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ancestor {
     pub(crate) origin: StoragePrefix,
     /// The last revision that both certainly have in common.
     pub(crate) revision: u64,
-    #[schemars(with = "String")]
     pub(crate) successor: ClusterId,
     /// The revision at which the successor began. Release 0.3.0 has not recorded it.
-    #[serde(default)]
     pub(crate) first_revision: Option<u64>,
 }
 
 /// A source that cannot be used.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Unread {
     pub(crate) kind: UnreadKind,
     pub(crate) description: String,
@@ -115,7 +109,7 @@ pub(crate) struct Unread {
     pub(crate) extent: Extent,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum UnreadKind {
     /// A member whose data is damaged.
@@ -129,7 +123,7 @@ pub(crate) enum UnreadKind {
 }
 
 /// How far an unread source reaches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Extent {
     Unknown,

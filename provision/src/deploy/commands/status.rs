@@ -17,7 +17,7 @@ use crate::deploy::context::{Context, member_without_report};
 use crate::deploy::observe::inspect;
 use crate::deploy::results::ClusterStatusResult;
 use crate::deploy::situation;
-use crate::diagnosis::{Condition, DiskLoss, Member, Observation};
+use crate::diagnosis::{DiskLoss, Member, Observation};
 use crate::exit_code::Exit;
 use crate::output::{ErrorEvent, Output, StepEvent};
 use crate::remote::public::{HostReply, PHASE, WAITING_FOR_ALL};
@@ -105,15 +105,7 @@ fn member(host: &Remote, reply: &Reply) -> Result<Member, CommandError> {
 
     let exit = Exit::from_code(reply.code);
     if let Some(release) = host.machine().other_release() {
-        let condition = Condition::Unknown(format!("it has release {release}"));
-        let problem = format!(
-            "its own status, of release {release}, ends with exit code {}",
-            exit.code()
-        );
-        return Ok(Member {
-            host_error: (exit != Exit::Done).then_some((exit, problem)),
-            ..Member::unobserved(host.name(), condition, None)
-        });
+        return Ok(Member::of_other_release(host.name(), release, exit));
     }
 
     let last = reply.stdout.lines().last().unwrap_or_default();

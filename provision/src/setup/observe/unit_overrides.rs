@@ -63,7 +63,6 @@ pub(crate) fn find(prepared: &PreparedTarget) -> Vec<Override> {
     let jobs = jobs(&prepared.configuration.spec);
     let mut overrides = super::drop_ins::ineffective(prepared);
 
-    // The events have no key `unit`, which `deploy` up to release 0.4.0 takes for a step.
     for unit in disabled_by_operator(&prepared.desired, &prepared.facts) {
         let setting = jobs.iter().find(|job| job.unit == unit).and_then(|job| job.switch);
         let record = setting.map(|key| format!("To confirm that, turn off {key} in the configuration. "));

@@ -155,7 +155,6 @@ impl Step {
             }
             Step::RemoveFile { path } => json!({"action": "remove-file", "path": path}),
             Step::RequestStore { data_dir } => json!({"action": "create-store", "path": data_dir}),
-            // Without the key `unit`, for which `deploy` up to release 0.4.0 knows only the actions of systemctl.
             Step::ReloadServer => json!({"action": "reload-server"}),
             Step::ResetTimer { timer } => json!({"action": "reset-timer", "timer": timer}),
             Step::ReloadManager => json!({"action": "daemon-reload"}),
