@@ -12,7 +12,7 @@ use crate::output::Output;
 use crate::remote::request::{Envelope, Failure, Handler, Outcome, Settings};
 use crate::{deploy, recovery, version};
 
-const HANDLERS: [&[Handler]; 2] = [deploy::requests::HANDLERS, recovery::requests::HANDLERS];
+const HANDLERS: [&[Handler]; 2] = [deploy::requests::HANDLERS, recovery::HANDLERS];
 
 #[derive(Debug, Args)]
 pub(super) struct RequestArguments {

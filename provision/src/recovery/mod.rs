@@ -25,8 +25,9 @@ mod model_tests;
 mod pipeline;
 mod plan;
 mod request;
-pub(crate) mod requests;
 mod results;
+
+pub(crate) use cluster::requests::HANDLERS;
 
 provision_base::command_results! {
     results::RecoveryPlan => ["recover", "restore", "deploy"],

@@ -1,17 +1,18 @@
 //! The pipeline's target on the hosts of a cluster's file, which it reaches over ssh.
 
+pub(super) mod requests;
 mod steps;
 pub(super) mod stored;
 
 use provision_base::text::list_words;
 
+use self::requests::{Access, ProbeMembers, ReadAhead, ReadData, WatchArchive};
 use self::stored::Wanted;
 use super::decision::{Decision, Stored, Way};
 use super::liveness::{ArchiveActivity, Contact, Watch};
 use super::pipeline::{self, Target};
 use super::plan::{Action, Plan, Step};
 use super::request::{Goal, Request};
-use super::requests::{Access, ProbeMembers, ReadAhead, ReadData, WatchArchive};
 use super::results::PlanDetails;
 use crate::backup::ahead::Ahead;
 use crate::client::parallel_map;

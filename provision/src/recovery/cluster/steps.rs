@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::requests::{RebuildData, RecoveryStep};
 use super::{Cluster, Task};
 use crate::client::parallel_map;
 use crate::command::rerun::same_command;
@@ -12,7 +13,6 @@ use crate::deploy::{execute, plan};
 use crate::output::StepStatus;
 use crate::recovery::decision::{Data, Decision, Way};
 use crate::recovery::plan::{Action, Step};
-use crate::recovery::requests::{RebuildData, RecoveryStep};
 use crate::remote::Script;
 use crate::remote::request::{Outcome, Request};
 

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use super::requests::{PreviewRestore, Restore};
 use super::{Cluster, keeping_refusal};
 use crate::backup::BackupName;
 use crate::clock;
@@ -9,7 +10,6 @@ use crate::command::CommandError;
 use crate::command::guard::Consent;
 use crate::recovery::decision::Stored;
 use crate::recovery::host::selection::SourceArguments;
-use crate::recovery::requests::{PreviewRestore, Restore};
 use crate::remote::STAGING_DIR;
 use crate::survey::{Comparison, Survey};
 

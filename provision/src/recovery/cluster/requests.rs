@@ -2,12 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::commands::restore::{self, RestoreArguments};
-use super::host::rebuild::{LocationArguments, Rebuild};
-use super::host::selection::SourceArguments;
-use super::host::stored::RestorePreview;
-use super::host::units::{self, Locks};
-use super::liveness::{ArchiveActivity, Contact, Watch};
 use crate::command::CommandError;
 use crate::command::guard::Consent;
 use crate::config::StoragePrefix;
@@ -15,6 +9,12 @@ use crate::exit_code::Exit;
 use crate::invocation::arguments::GlobalArguments;
 use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::output::Output;
+use crate::recovery::commands::restore::{self, RestoreArguments};
+use crate::recovery::host::rebuild::{LocationArguments, Rebuild};
+use crate::recovery::host::selection::SourceArguments;
+use crate::recovery::host::stored::RestorePreview;
+use crate::recovery::host::units::{self, Locks};
+use crate::recovery::liveness::{ArchiveActivity, Contact, Watch};
 use crate::remote::request::{Request, requests, require_exit, result_of};
 use crate::survey::{Reading, Source, Survey};
 
