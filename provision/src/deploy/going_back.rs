@@ -92,6 +92,13 @@ fn readable_settings(remote: &Remote) -> Result<Option<Settings>, CommandError> 
         return Err(remote.error(Exit::RefusedForSafety, &cause).hint(hint));
     };
     let mut settings = Settings::from_table(table);
+    let name = &remote.entry.spec.token;
+    if !settings.spec().is_ok_and(|spec| spec.token == *name) {
+        let cause = format!("its settings are not those of the cluster {name}");
+        return Err(remote
+            .error(Exit::RefusedForSafety, &cause)
+            .hint(Hint::text("check its address in the file")));
+    }
     settings.remove(REQUIRE_USERS);
     Ok(Some(settings))
 }
