@@ -281,7 +281,7 @@ fn three_members_restore_with_separate_wal_dirs() {
 }
 
 #[test]
-fn recover_quorum_is_refused_while_a_leader_exists_and_keeps_a_data_copy() {
+fn new_cluster_is_refused_while_a_leader_exists_and_keeps_the_old_data() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut members = cluster(dir.path(), &[]);
     members[0].fill(10, 100);
@@ -313,9 +313,10 @@ fn recover_quorum_is_refused_while_a_leader_exists_and_keeps_a_data_copy() {
     wait_for("no leader", || {
         members[0].status().filter(|status| status.leader == 0).map(drop)
     });
-    run(&host, FORCE, &data, &["--plan"])
-        .expect(4)
-        .expect_text(&format!("revision {revision}"));
+    let plan = run(&host, FORCE, &data, &["--plan"]).expect(4);
+    let position = &plan.lines[0]["source"]["position"];
+    assert_eq!(position["revision"], revision);
+    plan.expect_text(&format!("term {}, index {}", position["term"], position["index"]));
     // The member is still running. It has no systemd service, so only the operator can stop it.
     run(&host, FORCE, &data, &CONFIRM).expect(3);
     let port = members[0].port();

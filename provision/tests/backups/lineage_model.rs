@@ -166,9 +166,9 @@ impl World {
 
         stale.stop(Signal::SIGKILL);
         let recover = |flag| run(&self.host, FORCE, &self.member.data, &[flag]);
-        recover("--plan")
-            .expect(4)
-            .expect_text(&format!("revision {}", self.revision));
+        let plan = recover("--plan").expect(4);
+        let chosen = plan.lines.iter().find(|line| line["chosen"] == true).expect("a choice");
+        assert_eq!(chosen["source"]["position"]["revision"], self.revision);
         recover("--confirm=holdfast-cluster").expect(0);
         self.member.restart();
         self.check_restored_member();

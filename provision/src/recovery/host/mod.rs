@@ -31,7 +31,7 @@ use crate::exit_code::Exit;
 use crate::invocation::arguments::GlobalArguments;
 use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::pki;
-use crate::survey::{Comparison, Reading, Source};
+use crate::survey::{Comparison, Position, Reading, Source};
 
 pub(super) struct ThisHost<'a> {
     global: &'a GlobalArguments,
@@ -281,6 +281,16 @@ impl Target for ThisHost<'_> {
             Action::BackUp => has_units && rebuild.spec.backup.enabled,
             _ => true,
         });
+
+        // A deposed leader may have the highest revision, and still lack acknowledged writes.
+        let Position { term, index, .. } = source.position;
+        let compares_hosts = self.request.is_plan && !self.request.goal.is_restore() && decision.way == Way::Rebuild;
+        if compares_hosts && term > 0 && rebuild.had_other_members() {
+            plan.notes.push(format!(
+                "this data ends at term {term}, index {index}. Of several hosts, recover the one with the highest term, \
+                 and among those the one with the highest index"
+            ));
+        }
 
         if self.previews_restore() {
             units::preview_setup(rebuild, plan);
