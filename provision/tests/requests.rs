@@ -34,9 +34,8 @@ fn result_of(name: &str, settings: &str) -> Value {
 
 #[test]
 fn request_uses_the_settings_that_it_carries() {
-    let dir = tempfile::tempdir_in("/var/tmp").expect("a directory");
-    let settings = format!("profile = 'dev'\nbackup.dir = '{}'", dir.path().display());
-    assert_eq!(result_of("HasLocalBackups", &settings), json!({ "Ok": false }));
+    let settings = "backup.dir = '/srv/holdfast-test-without-backups'";
+    assert_eq!(result_of("HasLocalBackups", settings), json!({ "Ok": false }));
 
     let failure = &result_of("HasLocalBackups", "no_such_key = 1")["Err"];
     assert_eq!(failure["kind"], "BadConfiguration");

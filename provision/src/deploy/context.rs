@@ -19,7 +19,7 @@ use crate::config::{TimeSpan, quorum};
 use crate::diagnosis::{Condition, Member, Observation};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepLine, StepStatus};
-use crate::remote::{Format, HeldSession, LONG_LIMIT, Package, Presence, Progress, Remote, Script, Session};
+use crate::remote::{Format, HeldSession, LONG_LIMIT, Package, Presence, Progress, Remote, Session};
 use crate::version;
 
 pub(crate) const DEFAULT_WAIT: TimeSpan = TimeSpan::from_secs(5 * 60);
@@ -377,10 +377,7 @@ impl<'a> Context<'a> {
 
     /// Removes the unpacked packages. A failed run leaves them for the next one.
     pub(crate) fn remove_staged_files(&self) {
-        parallel_map(&self.remotes, |remote| {
-            // The files are only a cache.
-            let _ = remote.run(&Script::Remove(std::slice::from_ref(&self.session.staging_dir)));
-        });
+        parallel_map(&self.remotes, |remote| remote.remove_staged_files());
     }
 
     /// Whether the run only brings members back, and does not deploy the file.

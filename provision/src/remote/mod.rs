@@ -56,7 +56,7 @@ pub(crate) struct Session {
     /// No script may take longer than this, whatever its own limit.
     time_limit: Duration,
     /// Packages are unpacked here, so that their `provision` can check a host before anything is installed.
-    pub(crate) staging_dir: String,
+    staging_dir: String,
 }
 
 impl Session {
@@ -231,6 +231,11 @@ impl Remote {
             self.run_with_progress(&script, progress)?;
         }
         Ok(())
+    }
+
+    pub(crate) fn remove_staged_files(&self) {
+        // The files are only a cache.
+        let _ = self.run(&Script::Remove(std::slice::from_ref(&self.session.staging_dir)));
     }
 
     /// Installs the staged package, if there is one.

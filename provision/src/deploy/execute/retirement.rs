@@ -60,6 +60,7 @@ fn try_retire(context: &Context<'_>, hosts: &[Host], name: &str, has_ca: bool) -
         remote.stage_package(&|_| {})?;
     }
     let state = inspect(&remote, &|_| {})?;
+    remote.remove_staged_files();
     let is_former_member = state.cluster_id() == remaining.state.cluster_id()
         && state
             .member_id()

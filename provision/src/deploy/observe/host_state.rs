@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::client::access::AccessState;
 use crate::client::{MemberHealth, PeerMember};
 use crate::config::{ClusterId, ClusterRecord, MemberId, Stage};
+use crate::diagnosis::observation::Observed;
 use crate::diagnosis::{MemberState, Observation};
 use crate::pki::PkiInventory;
 
@@ -29,7 +30,7 @@ pub(crate) struct HostState {
     pub(crate) etcd_data_dir: Option<String>,
     /// On a host without a member: an etcd with other data and ports, or why it cannot be adopted. It matters only to
     /// `--import` and `--adopt`.
-    pub(crate) other_etcd: Option<Result<OtherEtcd, String>>,
+    pub(crate) other_etcd: Option<Observed<OtherEtcd>>,
     /// What the operator should know before that etcd is adopted.
     pub(crate) adoption_notes: Vec<String>,
     /// Whether `provision adopt` was interrupted.
@@ -56,7 +57,7 @@ pub(crate) struct HostState {
     /// Why the server would reject the intended configuration.
     pub(crate) rejection: Option<String>,
     /// The users and roles, or why they are unknown; absent without a quorum.
-    pub(crate) access: Option<Result<AccessState, String>>,
+    pub(crate) access: Option<Observed<AccessState>>,
     /// The common names with which clients have lately connected to the member.
     pub(crate) connecting: Vec<String>,
     /// The certificates with which they have connected.
