@@ -166,13 +166,11 @@ fn test_bucket(host: &Host) -> Result<(), CommandError> {
     if host.spec().backup.remote.is_none() {
         return Ok(());
     }
-    let Err(error) = host.remote.send(&ListBucket) else {
-        return Ok(());
-    };
-    let text = format!("the backups cannot reach the bucket from {error}");
-    Err(CommandError::of_hosts(Exit::Unhealthy, text).hint(Hint::text(
-        "deploy.backup_credentials copies the credentials to the hosts",
-    )))
+    let hint = Hint::text("deploy.backup_credentials copies the credentials to the hosts");
+    host.remote
+        .send(&ListBucket)
+        .map(drop)
+        .map_err(|error| error.hint(hint))
 }
 
 /// Prints the members of a cluster that matches its file, and whether it works.

@@ -177,7 +177,10 @@ impl Request for ListBucket {
     }
 
     fn serve(self, global: &GlobalArguments, output: &Output) -> Result<BucketListing, CommandError> {
-        let backups = RemoteBackups::open(remote_of(&spec(global)?)?, output.bar("backup"))?.list(None)?;
+        let spec = spec(global)?;
+        let listed = RemoteBackups::open(remote_of(&spec)?, output.bar("backup")).and_then(|bucket| bucket.list(None));
+        let backups =
+            listed.map_err(|error| CommandError::from(error).context("its backups cannot reach the bucket"))?;
         let read_error = backups.iter().rev().find_map(backup::RemoteBackupInfo::read_error);
         let verified = backups.into_iter().filter(|backup| backup.verified);
         Ok(BucketListing {

@@ -9,12 +9,13 @@ use crate::exit_code::Exit;
 use crate::invocation::arguments::GlobalArguments;
 use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::output::Output;
-use crate::recovery::commands::restore::{self, RestoreArguments};
+use crate::recovery::host::ThisHost;
 use crate::recovery::host::rebuild::{LocationArguments, Rebuild};
 use crate::recovery::host::selection::SourceArguments;
 use crate::recovery::host::stored::RestorePreview;
 use crate::recovery::host::units::{self, Locks};
 use crate::recovery::liveness::{ArchiveActivity, Contact, Watch};
+use crate::recovery::{pipeline, request};
 use crate::remote::request::{Request, requests, require_exit, result_of};
 use crate::survey::{Reading, Source, Survey};
 
@@ -129,7 +130,7 @@ impl Request for WatchArchive {
     }
 }
 
-/// The arguments of the host's own `provision restore`.
+/// What `provision restore` on the host would be given.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Restore {
     pub(super) source: SourceArguments,
@@ -144,16 +145,19 @@ impl Restore {
         global: &GlobalArguments,
         output: &Output,
     ) -> Result<Exit, CommandError> {
-        let arguments = RestoreArguments {
-            source: self.source,
-            initial_cluster: None,
-            bump_revision: None,
-            plan: confirmation.is_none(),
-            confirm: confirmation,
-            allow: self.consents,
-            locations: LocationArguments::with_server_of_this_package()?,
+        let request = request::Request {
+            goal: self.source.goal(),
+            is_plan: confirmation.is_none(),
+            from_cluster: None,
+            confirmation,
+            consents: self.consents,
         };
-        restore::run(global, &arguments, output)
+
+        // The pipeline takes the locks itself.
+        on_member(global, Access::None, output, |rebuild| {
+            let mut host = ThisHost::new(global, &request, rebuild, Some(&self.source));
+            pipeline::run(&mut host, &request, output)
+        })
     }
 }
 

@@ -20,24 +20,24 @@ use crate::recovery::request::{Goal, Request};
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArguments {
     #[command(flatten)]
-    pub(crate) source: SourceArguments,
+    source: SourceArguments,
     /// All members of the new cluster, the same on each of their hosts; defaults to this member alone
     #[arg(long, value_name = "NAME=URL,...")]
-    pub(crate) initial_cluster: Option<String>,
+    initial_cluster: Option<String>,
     /// Raise the revision by this number; 0 keeps it. By default it rises above any that a client has seen
     #[arg(long, value_name = "N")]
-    pub(crate) bump_revision: Option<u64>,
+    bump_revision: Option<u64>,
     /// Print the plan and change nothing; the cluster may be running
     #[arg(long, visible_alias = "dry-run")]
-    pub(crate) plan: bool,
+    plan: bool,
     /// The cluster's name (cluster.token), to confirm without a prompt
     #[arg(long, value_name = "NAME")]
-    pub(crate) confirm: Option<String>,
+    confirm: Option<String>,
     /// Consent to a loss without a prompt, as the refusal prints it; can be repeated
     #[arg(long, value_name = "STEP:TARGET")]
-    pub(crate) allow: Vec<Consent>,
+    allow: Vec<Consent>,
     #[command(flatten)]
-    pub(crate) locations: LocationArguments,
+    locations: LocationArguments,
 }
 
 pub(crate) fn run(
@@ -56,11 +56,7 @@ pub(crate) fn run(
     }
 
     let request = Request {
-        goal: if arguments.source.is_latest() {
-            Goal::RestoreLatest
-        } else {
-            Goal::RestoreNamed
-        },
+        goal: arguments.source.goal(),
         is_plan: arguments.plan,
         from_cluster: None,
         confirmation: arguments.confirm.clone(),

@@ -15,6 +15,7 @@ use crate::config::StoragePrefix;
 use crate::host::ServerTool;
 use crate::recovery::data::SelectedSnapshot;
 use crate::recovery::data::reader::HostReader;
+use crate::recovery::request::Goal;
 use crate::survey::{Position, Survey};
 
 #[derive(Debug, Default, Args, Serialize, Deserialize)]
@@ -62,6 +63,14 @@ impl SourceArguments {
     /// Whether the operator asks for the newest stored data, and not for a certain state.
     pub(crate) fn is_latest(&self) -> bool {
         self.file.is_none() && self.name.is_none() && self.at.as_deref().is_none_or(|at| at == "latest")
+    }
+
+    pub(in crate::recovery) fn goal(&self) -> Goal {
+        if self.is_latest() {
+            Goal::RestoreLatest
+        } else {
+            Goal::RestoreNamed
+        }
     }
 
     /// Adds to `survey` what was passed over, because it cannot be read.
