@@ -86,6 +86,17 @@ former_members_return_as_a_second_cluster() {
     expect 0 recovered db-3 holdfast get side
 }
 
+reinstalled_host_joins_while_another_is_missing() {
+    local recover="provision recover --cluster cluster.toml --confirm $CLUSTER_NAME"
+    verify_writes
+    discard db-1
+    reinstall db-3
+    operate 7 "Still missing: db-1" "$recover"
+    expect 0 "2 of 2 voting members are healthy" db-3 provision members
+    reinstall db-1
+    operate 0 "is healthy" "$recover"
+}
+
 # The commands of a host, without the file.
 member_recovers_on_its_own_host() {
     expect 0 "" db-3 sh -c 'systemctl stop holdfast && rm -r /var/lib/holdfast/member'
@@ -138,7 +149,7 @@ single_host_loses_its_disk() {
     install_single_host
     expect 8 "the bucket's backup" db-4 provision bootstrap
     expect 6 "Next: provision recover" db-4 provision status
-    expect 0 "Healthy: 1 of 1 member serving" db-4 provision recover --confirm holdfast-cluster
+    expect 0 "Healthy: 1 of 1 member serving" db-4 provision recover --confirm holdfast-cluster --allow new-ca:holdfast-cluster
     expect 0 x db-4 holdfast get /load/12
     wait_for "Healthy: 1 of 1" db-4 provision status
     discard db-4

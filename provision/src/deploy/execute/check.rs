@@ -3,6 +3,7 @@
 use crate::checks::{FindingEvent, Verdict};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{CheckId, Profile};
+use crate::deploy::context::Context;
 use crate::deploy::observe::Host;
 use crate::deploy::requests::Check;
 use crate::exit_code::Exit;
@@ -12,13 +13,16 @@ use crate::remote::Progress;
 const REQUIRED_FOR_NEW_MEMBERS: [CheckId; 2] = [CheckId::NetReach, CheckId::NetFirewall];
 
 /// Returns the warnings.
-pub(super) fn run(host: &Host, progress: Progress<'_>) -> Result<Vec<String>, CommandError> {
+pub(super) fn run(context: &Context<'_>, host: &Host, progress: Progress<'_>) -> Result<Vec<String>, CommandError> {
     let settings_only = host.checks_only_settings();
     let findings = host
         .remote
         .send_until_unlocked(&Check { settings_only }, progress)
         .result?;
-    let is_strict = !host.state.has_data && host.spec().profile == Profile::Prod;
+
+    // The host cannot reach those that the run does without, and must not wait for them.
+    let has_all_hosts = context.remotes.len() == context.file.hosts.len();
+    let is_strict = has_all_hosts && !host.state.has_data && host.spec().profile == Profile::Prod;
     let is_required = |check: &str| is_strict && REQUIRED_FOR_NEW_MEMBERS.iter().any(|id| id.name() == check);
     let (failed, warnings): (Vec<_>, Vec<_>) = findings
         .iter()

@@ -112,7 +112,7 @@ impl Task<'_> {
         let wait = context.options.wait;
         let overwrites = self.overwrites();
         match action {
-            Action::Check => return check::run(host, self.progress),
+            Action::Check => return check::run(context, host, self.progress),
             Action::Install => self.install()?,
             Action::InstallSecrets => self.install_secrets()?,
             Action::Adopt => self.send(&Change::Adopt {
