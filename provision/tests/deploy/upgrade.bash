@@ -91,6 +91,11 @@ hosts_of_the_previous_release_are_shown_but_not_changed() {
 
     expect_changes_are_refused 8 "its provision is of release $release" \
         {restart,defrag,"pki renew --all","check --fix","backup create"}" --cluster cluster.toml"
+
+    # A recovery enables no authentication, so it needs no choice about that.
+    cp "$WORK"/current/*.deb "$HOME_DIR/current.deb"
+    name_package current.deb
+    operate 4 "restart with version" "provision recover --cluster cluster.toml --plan"
 }
 
 previous_release_is_upgraded_under_load() {

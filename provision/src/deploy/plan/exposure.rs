@@ -23,6 +23,8 @@ pub(super) fn guard(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
 /// A recovery passes with either choice in the file, although it applies neither.
 fn refuse_unchosen(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
     let was_public = hosts.iter().filter_map(|host| applied(host, hosts)).any(is_public);
+    // A recovery enables no authentication, so it locks nobody out.
+    let keeps_users = hosts.iter().any(|host| host.entry().keeps_settings) || has_users(hosts);
     let check = |host: &Host| {
         if !was_public {
             refuse_publication(host.entry())?;
@@ -33,7 +35,7 @@ fn refuse_unchosen(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
         let existing = applied(host, hosts).filter(|applied| !is_being_secured(applied));
         let existing = existing.map(|applied| ExistingStore {
             applied,
-            has_users: has_users(hosts),
+            has_users: keeps_users,
         });
         exposure::check(&wanted(host.entry(), &intent.clients), existing.as_ref())
     };
