@@ -66,6 +66,10 @@ pub(super) fn prepare(
             "without --plan, this command prepares them, and names the next steps",
         )));
     }
+    if !context.options.skip.is_empty() {
+        let hint = Hint::text("once the skipped hosts serve again, run this command without --skip");
+        return Err(CommandError::of_hosts(Exit::PartlyDone, format!("{cause}, and it needs all members")).hint(hint));
+    }
     let has_key = |host: &HostEntry| host.settings.get(REQUIRE_USERS).is_some();
     let remove_key = Hint::text(format!("remove {REQUIRE_USERS} from {}", context.file_argument()));
     Err(

@@ -112,7 +112,7 @@ pub(super) fn own_verdict(member: &Member) -> Option<Finding> {
         _ => State::Degraded,
     };
     let remedy = Remedy::run(shell_command!["provision", "status"]).on(&[member]);
-    let (cause, effect) = ("provision status reports a problem", "that host needs attention");
+    let (cause, effect) = ("provision status reports a problem", "its own report has the cause");
     let finding = Finding::on(&member.name, state, cause, effect, remedy);
     Some(finding.detail(message).with_exit(*exit))
 }

@@ -73,6 +73,7 @@ fn state_of(member: &Member, diagnosis: &Diagnosis) -> &'static str {
         (Condition::Damaged(_), _) => "damaged",
         (Condition::Empty, _) => "empty",
         (Condition::Unreachable, _) => "unreachable",
+        (Condition::Unknown(_), _) if member.other_release.is_some() => "see below",
         (Condition::Unknown(_), _) => "unknown",
     }
 }
