@@ -373,9 +373,29 @@ unexport NAME
 job: runner $(if $(ONLY_NAMES)$(filter yes,$(LIST)),,$(CALLERS_CHOICES)) ## Run the job NAME of tests/jobs.toml in the terminal; your variables override its own
 	@$(if $(CALLERS_BUILD),BUILD=$(BUILD) CALLERS_BUILD=$(BUILD)) $(RUNNER) --job='$(NAME)' $(if $(ONLY_NAMES),--no-setups)
 
-.PHONY: test-reproducible
-test-reproducible: ## Bake the single-node image and its base again, and check that the files are identical
-	@$(MAKE) job NAME=image-reproducible BUILD=$(BUILD)
+# The aliases that the documents show. Each widens a job to all its chains, suites or faults, or to its long run.
+ALIASES := test-host test-clusters test-deploy test-reproducible test-suites test-robustness test-kubernetes fuzz soak
+test-host: JOB = host-bookworm SUITE=$(SUITE)
+test-clusters: JOB = cluster-members CHAIN=$(CHAIN)
+test-deploy: JOB = deploy-journeys CHAIN=$(CHAIN)
+test-reproducible: JOB = image-reproducible
+test-suites: JOB = suites-common SUITES=$(SUITES)
+test-robustness: JOB = robustness-k FAULTS='$(value FAULTS)'
+test-kubernetes: JOB = kubernetes-newest KUBERNETES=$(KUBERNETES) LOAD_SECONDS=$(or $(LOAD_SECONDS),60)
+fuzz: JOB = fuzz FUZZ_SECONDS=$(or $(FUZZ_SECONDS),600) OPTIMISED=$(or $(OPTIMISED),yes)
+soak: JOB = soak SOAK_SECONDS=$(or $(SOAK_SECONDS),3600)
+test-suites: suites
+test-kubernetes: kube-apiserver
+
+.PHONY: suites kube-apiserver
+suites:
+	@tests/tools/build-suites $(subst $(comma), ,$(SUITES))
+kube-apiserver:
+	@for release in $(subst $(comma), ,$(KUBERNETES)); do tests/tools/build-kubernetes $$release; done
+
+.PHONY: $(ALIASES)
+$(ALIASES):
+	@$(MAKE) job $(if $(filter fuzz soak,$@),,BUILD=$(BUILD)) NAME=$(JOB)
 
 .PHONY: test-code
 test-code: binaries ## Run the Rust tests of all tiers
