@@ -34,12 +34,14 @@ fn result_of(name: &str, settings: &str) -> Value {
 
 #[test]
 fn request_uses_the_settings_that_it_carries() {
-    let settings = "backup.dir = '/srv/holdfast-test-without-backups'";
-    assert_eq!(result_of("HasLocalBackups", settings), json!({ "Ok": false }));
-
-    let failure = &result_of("HasLocalBackups", "no_such_key = 1")["Err"];
-    assert_eq!(failure["kind"], "BadConfiguration");
-    assert!(failure["cause"].to_string().contains("no_such_key"), "{failure}");
+    for (settings, kind, cause) in [
+        ("backup.dir = '/srv/no-such-backups'", "Failed", "/srv/no-such-backups"),
+        ("no_such_key = 1", "BadConfiguration", "no_such_key"),
+    ] {
+        let failure = &result_of("HasLocalBackups", settings)["Err"];
+        assert_eq!(failure["kind"], kind);
+        assert!(failure["cause"].to_string().contains(cause), "{failure}");
+    }
 }
 
 #[test]
