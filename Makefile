@@ -356,6 +356,7 @@ clients: ## Install the clients that tests run, from PyPI and npm: target/client
 grpc-clients: ## Build h2spec and the Go and Java clients for the long tests: target/grpc-clients
 	@tests/tools/install-grpc-clients
 
+SUITES ?= common,e2e,kubernetes
 KUBERNETES ?= $(shell paste --serial --delimiters=, tests/kubernetes/releases)
 comma := ,
 
