@@ -164,7 +164,7 @@ fn is_cluster_file(path: &Path) -> bool {
         .is_ok_and(|file| file.is_file() && file.len() <= CONFIG_BYTES_MAX as u64);
     let has_hosts = |text: String| {
         text.parse::<toml::Table>()
-            .is_ok_and(|table| table.contains_key("hosts") || table.contains_key("deploy"))
+            .is_ok_and(|table| ["hosts", "deploy", "like"].iter().any(|key| table.contains_key(*key)))
     };
     is_readable_twice && std::fs::read_to_string(path).is_ok_and(has_hosts)
 }

@@ -1,8 +1,13 @@
 //! The cluster's file: the keys of `provision.toml`, shared by all hosts, plus `[deploy]`, `[seed]`, `[[hosts]]` and
-//! `[[clients]]`. The hosts record which versions of it were deployed ([`history`]).
+//! `[[clients]]`. It may inherit from other files ([`parents`]). The hosts record which versions of it were deployed
+//! ([`history`]).
 
 pub(crate) mod history;
 pub(crate) mod listeners;
+pub(crate) mod origins;
+mod parents;
+#[cfg(test)]
+mod parents_tests;
 pub(crate) mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +19,8 @@ use serde::Deserialize;
 use toml::de::{DeTable, DeValue, Deserializer};
 use toml::{Table, Value};
 
+use self::origins::Origins;
+use self::parents::{LIKE, Merged};
 use self::settings::{Key, Settings};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::clients::{self, ClientEntry};
@@ -35,13 +42,21 @@ pub(crate) const DERIVED_KEYS: [&str; 6] = [
     "cluster.srv_domain",
 ];
 /// The keys of the file, and of one host, that are not part of `provision.toml`.
-const FILE_KEYS: [&str; 4] = ["deploy", "seed", "hosts", "clients"];
+const FILE_KEYS: [&str; 5] = [LIKE, "deploy", "seed", "hosts", "clients"];
 const HOST_KEYS: [&str; 4] = ["name", "address", "ssh", "seed"];
+/// The starts of the key types of OpenSSH.
+const KEY_TYPES: [&str; 3] = ["ssh-", "ecdsa-", "sk-"];
+/// Stands for the bucket of a host's image, while the keys that a file overrides in it are validated.
+const UNKNOWN_BUCKET: &str = "backup.remote = { kind = 's3', endpoint = 'https://unknown.invalid', bucket = 'unknown', \
+                              credentials = 'instance', encrypt_to = [] }";
 
 /// A validated cluster file.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterFile {
     pub(crate) path: PathBuf,
+    /// All files that were read: `path`, and then its parents, the most distant last.
+    pub(crate) sources: Vec<PathBuf>,
+    pub(crate) origins: Origins,
     /// `cluster.token`, which all hosts share.
     pub(crate) name: ClusterToken,
     /// The settings for the certificates of clients. They are those of the first host; all hosts have the same mode.
@@ -54,8 +69,10 @@ pub(crate) struct ClusterFile {
     /// Never empty.
     pub(crate) hosts: Vec<HostEntry>,
     pub(crate) clients: Vec<ClientEntry>,
-    /// Every key of the file with its value, without secrets. Those of a table are named like `hosts.db-1.address`.
+    /// Every key of the merged files with its value, without secrets. Those of a table are named like
+    /// `hosts.db-1.address`. Relative paths start at the directory of `path`.
     pub(crate) entries: BTreeMap<String, String>,
+    /// Of the merged keys and values.
     pub(crate) sha256: Sha256Hex,
 }
 
@@ -69,6 +86,8 @@ pub(crate) struct HostEntry {
     pub(crate) ssh: String,
     /// `[seed]`, with this host's overrides; not validated.
     pub(crate) seed: Table,
+    /// Where the keys of `seed` and `settings` are set.
+    pub(crate) origins: Origins,
     /// Once the run has logged in, these two include the defaults of the host's image.
     pub(crate) settings: Settings,
     pub(crate) spec: Spec,
@@ -96,6 +115,9 @@ pub(crate) struct SecretFile {
 
 #[derive(Deserialize, JsonSchema)]
 struct RawFile {
+    /// A parent file, relative to this file. Its keys apply unless this file sets them.
+    #[serde(rename = "like")]
+    _like: Option<PathBuf>,
     /// What provision deploy needs on the operator's machine.
     #[serde(default)]
     deploy: RawDeploy,
@@ -133,11 +155,11 @@ struct RawDeploy {
 #[serde(expecting = "a table such as { name = \"db-1\", address = \"10.0.0.1\" }")]
 struct RawHost {
     /// The member's name.
-    name: Spanned<MemberName>,
+    name: MemberName,
     /// The IP address or name at which members and clients reach the host.
-    address: Spanned<Address>,
+    address: Address,
     /// HOST, USER@HOST, ssh://USER@HOST:PORT, or an alias of the ssh configuration. By default the address.
-    ssh: Option<Spanned<Destination>>,
+    ssh: Option<Destination>,
     #[serde(default)]
     #[schemars(skip)]
     seed: Table,
@@ -253,8 +275,8 @@ impl RawHost {
     fn destination(&self) -> String {
         self.ssh
             .as_ref()
-            .map(|ssh| ssh.get_ref().0.clone())
-            .unwrap_or_else(|| self.address.get_ref().0.bare())
+            .map(|ssh| ssh.0.clone())
+            .unwrap_or_else(|| self.address.0.bare())
     }
 }
 
@@ -262,6 +284,11 @@ impl ClusterFile {
     /// The client URLs of all hosts.
     pub(crate) fn endpoints(&self) -> Vec<String> {
         self.hosts.iter().map(|it| it.client_url().to_string()).collect()
+    }
+
+    /// The file in which an operator changes `key`: the one that sets it, or else the cluster's own.
+    pub(crate) fn source_of(&self, key: &str) -> &Path {
+        self.origins.get(key).map_or(&self.path, |location| &location.file)
     }
 
     /// Reads and validates the file.
@@ -281,7 +308,7 @@ impl ClusterFile {
         Ok(ClusterFile::parse(path, text)?)
     }
 
-    /// Validates `text`. Relative paths in it start at the directory of `path`.
+    /// Reads the parents of `text`, and validates the result. Relative paths in `text` start at the directory of `path`.
     pub(crate) fn parse(path: &Path, text: &str) -> Result<ClusterFile, ConfigError> {
         parse(path, text).map_err(|issues| ConfigError {
             source_name: path.display().to_string(),
@@ -291,11 +318,12 @@ impl ClusterFile {
 }
 
 fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
-    let syntax = |error| vec![config::syntax_issue(text, &error)];
-    // A misspelled `address` is reported as missing, which helps more than a list of the keys of `provision.toml`.
-    let raw: RawFile = toml::from_str(text).map_err(syntax)?;
-    check_setting_types(text).map_err(|issue| vec![issue])?;
-    let table: Table = text.parse().map_err(syntax)?;
+    let Merged {
+        table,
+        mut origins,
+        paths: sources,
+    } = parents::merge(path, text).map_err(|issue| vec![issue])?;
+    let raw: RawFile = toml::from_str(&table.to_string()).map_err(|error| vec![issue(error.message().to_owned())])?;
     let mut shared = without(&table, &FILE_KEYS);
     let own: Vec<Settings> = table
         .get("hosts")
@@ -306,21 +334,27 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
         .map(|host| without(host, &HOST_KEYS))
         .collect();
 
-    let mut issues = duplicates(text, &raw.hosts);
-    issues.extend(add_clients(text, &raw.clients, &mut shared));
+    let mut issues = duplicates(&origins, &raw.hosts);
+    issues.extend(add_clients(&mut origins, &raw.clients, &mut shared));
     if raw.hosts.is_empty() || own.len() != raw.hosts.len() {
         let message = "no host is listed; add for each one a table [[hosts]] with name and address";
         issues.push(issue(message.to_owned()));
     }
-    let is_set = |key: &&str| own.iter().chain([&shared]).any(|it| it.get(key).is_some());
-    let derived = DERIVED_KEYS.into_iter().filter(is_set);
-    issues.extend(derived.map(|key| issue(format!("{key} follows from [[hosts]]; remove it"))));
+    let tables = (0..own.len()).map(|position| format!("hosts.{position}."));
+    for table in tables.chain([String::new()]) {
+        for key in DERIVED_KEYS {
+            let whole_key = format!("{table}{key}");
+            if origins.get(&whole_key).is_some() {
+                issues.push(origins.issue(&whole_key, format!("{key} follows from [[hosts]]; remove it")));
+            }
+        }
+    }
     if !issues.is_empty() {
         return Err(issues);
     }
 
     let complete = |(host, own): (&RawHost, &Settings)| {
-        let address = &host.address.get_ref().0;
+        let address = &host.address.0;
         let mut settings = listeners::with_defaults(address, &shared.clone().merged(own), !raw.clients.is_empty());
         if raw.hosts.len() == 1 {
             listeners::keep_local_peer(address, &mut settings);
@@ -337,19 +371,26 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
         .collect();
     let mut hosts = Vec::new();
     for ((host, own), (mut settings, has_moved_listeners)) in raw.hosts.iter().zip(&own).zip(all) {
-        let name = host.name.get_ref().clone();
+        let name = host.name.clone();
         settings.set("node.name", name.as_str());
         settings.set("cluster.mode", "static");
         settings.set("cluster.members", members.clone());
-        let spec = settings.spec().map_err(|issues| {
-            let for_host = |found: ConfigIssue| issue(format!("{name}: {}", found.message));
+        let origins = origins.of_host(hosts.len());
+        let spec = spec_without_image(&settings).map_err(|(validated, issues)| {
+            let for_host = |found: ConfigIssue| {
+                let located = origins.relocate(&validated, found);
+                ConfigIssue {
+                    message: format!("{name}: {}", located.message),
+                    ..located
+                }
+            };
             issues.into_iter().map(for_host).collect::<Vec<_>>()
         })?;
         let mut seed = raw.seed.clone();
         seed.extend(host.seed.clone());
         hosts.push(HostEntry {
             name,
-            address: host.address.get_ref().0.clone(),
+            address: host.address.0.clone(),
             secret_files: Vec::new(),
             keeps_settings: false,
             has_moved_listeners,
@@ -361,6 +402,7 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
             image_error: None,
             ssh: host.destination(),
             seed,
+            origins,
             settings,
             spec,
         });
@@ -368,10 +410,16 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
     let first = &hosts[0].spec;
     let differs = |host: &&HostEntry| (&host.spec.token, host.spec.tls.mode) != (&first.token, first.tls.mode);
     if let Some(host) = hosts.iter().find(differs) {
-        return Err(vec![issue(format!(
+        let key = if host.spec.token == first.token {
+            "tls.mode"
+        } else {
+            "cluster.token"
+        };
+        let message = format!(
             "{} and {} differ in cluster.token or tls.mode, which must be the same on all hosts",
             hosts[0].name, host.name
-        ))]);
+        );
+        return Err(vec![host.origins.issue(key, message)]);
     }
     if !raw.clients.is_empty() && !hosts.iter().all(|host| host.spec.can_have_clients()) {
         let advice = if first.tls.is_on() {
@@ -379,31 +427,26 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
         } else {
             "; set tls.mode = \"cluster-ca\""
         };
-        return Err(vec![issue(format!("{}{advice}", clients::NEEDS_TLS))]);
+        return Err(vec![
+            origins.issue("clients", format!("{}{advice}", clients::NEEDS_TLS)),
+        ]);
     }
-    let resolve = |given: &PathBuf| match given.strip_prefix("~").ok().zip(std::env::home_dir()) {
-        Some((rest, home)) => home.join(rest),
-        None => path.parent().unwrap_or(Path::new("")).join(given),
-    };
+    let resolve = |given: &PathBuf| resolve(path, given);
     for host in &mut hosts {
-        let remote = host.spec.backup.remote.as_ref();
-        let credentials = remote.and_then(|remote| match &remote.credentials {
-            KeySource::Secret(source) => Some(source),
-            KeySource::Instance => None,
-        });
-        let identity = remote.and_then(|remote| remote.identity.as_ref());
-        for (key, from, to) in [
-            ("credentials", &raw.deploy.backup_credentials, credentials),
-            ("identity", &raw.deploy.backup_identity, identity),
+        for (key, from) in [
+            ("credentials", &raw.deploy.backup_credentials),
+            ("identity", &raw.deploy.backup_identity),
         ] {
             let Some(from) = from else {
                 continue;
             };
-            let Some(to) = to.cloned() else {
-                return Err(vec![issue(format!(
+            let place = host.settings.get(&format!("backup.remote.{key}")).cloned();
+            let Some(Ok(KeySource::Secret(to))) = place.map(Value::try_into::<KeySource>) else {
+                let message = format!(
                     "deploy.backup_{key} needs backup.remote.{key}, which says where {} keeps the file",
                     host.name
-                ))]);
+                );
+                return Err(vec![origins.issue(&format!("deploy.backup_{key}"), message)]);
             };
             host.secret_files.push(SecretFile {
                 from: resolve(from),
@@ -413,8 +456,10 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
     }
     Ok(ClusterFile {
         path: path.to_owned(),
+        sources,
+        origins,
         entries: entries(&table),
-        sha256: Sha256Hex::of(text.as_bytes()),
+        sha256: Sha256Hex::of(Settings::from_table(table).to_config().as_bytes()),
         name: hosts[0].spec.token.clone(),
         tls: hosts[0].spec.tls.clone(),
         packages: raw.deploy.packages.iter().map(resolve).collect(),
@@ -453,20 +498,56 @@ fn entries(file: &Table) -> BTreeMap<String, String> {
 }
 
 /// Checks the clients, and adds their budgets to the `shared` settings.
-fn add_clients(text: &str, clients: &[Spanned<ClientEntry>], shared: &mut Settings) -> Vec<ConfigIssue> {
+fn add_clients(origins: &mut Origins, clients: &[Spanned<ClientEntry>], shared: &mut Settings) -> Vec<ConfigIssue> {
     let problems = clients::check_entries(clients, |prefix, size| {
         let key = ["storage", "budgets", prefix].map(str::to_owned).to_vec();
+        origins.derive(key.join("."), "clients");
         shared.0.insert(key, size.to_string().into()).is_none()
     });
-    let with_line = |(span, message): (Range<usize>, String)| ConfigIssue {
-        line: Some(config::line_of(text, span.start)),
-        message,
+    let locate = |(span, message): (Range<usize>, String)| {
+        let position = clients.iter().take_while(|client| client.span() != span).count();
+        origins.issue(&format!("clients.{position}"), message)
     };
-    problems.into_iter().map(with_line).collect()
+    problems.into_iter().map(locate).collect()
 }
 
-/// Checks the keys of `provision.toml` where they stand in the text, so that an error has its line number.
-fn check_setting_types(text: &str) -> Result<(), ConfigIssue> {
+/// Whether the settings only override keys of the bucket that the host's image has.
+pub(crate) fn overrides_bucket(settings: &Settings) -> bool {
+    let is_of_bucket = |key: &Key| key.len() > 2 && key[..2] == ["backup", "remote"];
+    settings.0.keys().any(is_of_bucket) && settings.get("backup.remote.kind").is_none()
+}
+
+/// Validates the settings of a host whose image is not known yet. The issues come with the settings that they refer to.
+fn spec_without_image(settings: &Settings) -> Result<Spec, (Settings, Vec<ConfigIssue>)> {
+    if !overrides_bucket(settings) {
+        return settings.spec().map_err(|issues| (settings.clone(), issues));
+    }
+    let completed = Settings::from_table(UNKNOWN_BUCKET.parse().expect("valid TOML")).merged(settings);
+    let mut spec = completed.spec().map_err(|issues| (completed.clone(), issues))?;
+    spec.backup.remote = None;
+    Ok(spec)
+}
+
+/// The path that is `given` in `file`.
+fn resolve(file: &Path, given: &Path) -> PathBuf {
+    match given.strip_prefix("~").ok().zip(std::env::home_dir()) {
+        Some((rest, home)) => home.join(rest),
+        None => file.parent().unwrap_or(Path::new("")).join(given),
+    }
+}
+
+/// Whether an entry of a list of ssh keys is a key itself, and not the path of a file.
+pub(crate) fn is_key_text(entry: &str) -> bool {
+    entry.contains('\n')
+        || entry.contains("PRIVATE KEY")
+        || (entry.contains(' ') && KEY_TYPES.iter().any(|start| entry.starts_with(start)))
+}
+
+/// Checks the keys of one file, which need not be complete, where they stand in its text. So an error has its line number.
+fn check_types(text: &str) -> Result<(), ConfigIssue> {
+    // A misspelled `address` is reported as missing, which helps more than a list of the keys of `provision.toml`.
+    toml::from_str::<RawFile>(text).map_err(|error| config::syntax_issue(text, &error))?;
+
     let check = |mut table: DeTable<'_>, span: Range<usize>, own: &[&str]| {
         for key in own {
             table.remove(*key);
@@ -497,33 +578,35 @@ fn without(table: &Table, keys: &[&str]) -> Settings {
 }
 
 fn issue(message: String) -> ConfigIssue {
-    ConfigIssue { line: None, message }
+    ConfigIssue {
+        file: None,
+        line: None,
+        message,
+    }
 }
 
-fn duplicates(text: &str, hosts: &[RawHost]) -> Vec<ConfigIssue> {
+fn duplicates(origins: &Origins, hosts: &[RawHost]) -> Vec<ConfigIssue> {
     let mut issues = Vec::new();
     for (position, host) in hosts.iter().enumerate() {
-        for other in &hosts[..position] {
-            let (name, address) = (host.name.get_ref(), &host.address.get_ref().0);
-            let same = |what: &str| format!("{name} and {} have the same {what}", other.name.get_ref());
-            let (span, what) = if name == other.name.get_ref() {
-                let line = config::line_of(text, other.name.span().start);
-                (
-                    host.name.span(),
-                    format!("{name} is also the name of the host in line {line}"),
-                )
-            } else if *address == other.address.get_ref().0 {
-                (host.address.span(), same(&format!("address, {address}")))
+        for (other_position, other) in hosts[..position].iter().enumerate() {
+            let (name, address) = (&host.name, &host.address.0);
+            let same = |what: &str| format!("{name} and {} have the same {what}", other.name);
+            let (key, what) = if *name == other.name {
+                let first = origins.get(&format!("hosts.{other_position}.name"));
+                let line = first.expect("every host has a name").line;
+                ("name", format!("{name} is also the name of the host in line {line}"))
+            } else if *address == other.address.0 {
+                ("address", same(&format!("address, {address}")))
             } else if host.destination() == other.destination() {
-                let span = host.ssh.as_ref().map_or(host.address.span(), Spanned::span);
-                (span, same(&format!("ssh destination, {}", host.destination())))
+                let key = if host.ssh.is_some() { "ssh" } else { "address" };
+                (key, same(&format!("ssh destination, {}", host.destination())))
             } else {
                 continue;
             };
-            issues.push(ConfigIssue {
-                line: Some(config::line_of(text, span.start)),
-                message: format!("{what}; give each host its own"),
-            });
+            issues.push(origins.issue(
+                &format!("hosts.{position}.{key}"),
+                format!("{what}; give each host its own"),
+            ));
         }
     }
     issues
@@ -537,11 +620,11 @@ fn member(host: &RawHost, settings: &Settings) -> Value {
         None => {
             // Validation reports an empty `listen.peer`.
             let listen = first("listen.peer").unwrap_or(HttpUrl::on_loopback(2380));
-            let address = &host.address.get_ref().0;
+            let address = &host.address.0;
             format!("{}://{address}:{}", listen.scheme(), listen.port())
         }
     };
-    let name = host.name.get_ref().as_str();
+    let name = host.name.as_str();
     Value::Table(toml::toml! {
         name = name
         peer = peer
@@ -684,7 +767,7 @@ mod tests {
                 format!("[cluster]\nmode = \"join\"\n{HOSTS}"),
                 "cluster.mode follows from [[hosts]]",
             ),
-            (format!("{HOSTS}timing.election = \"1ms\""), ": b: timing.election"),
+            (format!("{HOSTS}timing.election = \"1ms\""), ":7: b: timing.election"),
             (format!("{HOSTS}cluster.token = \"x\""), "a and b differ"),
         ] {
             let error = parse(&text).expect_err(&text);

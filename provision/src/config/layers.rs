@@ -165,6 +165,30 @@ mod tests {
     }
 
     #[test]
+    fn each_key_of_the_bucket_can_come_from_another_layer() {
+        let lines = [
+            "backup.remote.kind = 's3'",
+            "backup.remote.bucket = 'b'",
+            "backup.remote.credentials = 'instance'",
+            "backup.remote.endpoint = 'https://s3.example.net'",
+            "backup.remote.encrypt_to = []",
+        ];
+        let layers = lines.map(|line| layer(line, line));
+        let (spec, _) = parse_layers(&layers, None).expect("valid");
+        assert_eq!(Ok(spec), parse(&lines.join("\n"), None));
+
+        for (position, line) in lines.iter().enumerate() {
+            let others = [&layers[..position], &layers[position + 1..]].concat();
+            let error = parse_layers(&others, None).expect_err(line);
+            let key = line.split(' ').next().expect("a key");
+            assert!(
+                error.issues[0].message.starts_with(&format!("{key} is missing")),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
     fn lists_are_replaced_not_merged() {
         let layers = [
             layer("base", "[listen]\nclient = [\"http://0.0.0.0:1\"]\n"),

@@ -28,6 +28,8 @@ pub(crate) enum ConfigSource {
 /// One problem in the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ConfigIssue {
+    /// The file that has the issue, if the configuration was merged from several.
+    pub(crate) file: Option<String>,
     /// The line number, counted from 1; `None` if the issue does not belong to a single line.
     pub(crate) line: Option<usize>,
     pub(crate) message: String,
@@ -53,9 +55,10 @@ impl fmt::Display for ConfigError {
                 writeln!(formatter)?;
             }
             let message = printable(&issue.message);
+            let file = issue.file.as_ref().unwrap_or(&self.source_name);
             match issue.line {
-                Some(line) => write!(formatter, "{}:{line}: {message}", self.source_name)?,
-                None => write!(formatter, "{}: {message}", self.source_name)?,
+                Some(line) => write!(formatter, "{file}:{line}: {message}")?,
+                None => write!(formatter, "{file}: {message}")?,
             }
         }
         Ok(())
@@ -107,6 +110,7 @@ pub(crate) fn text<'a>(source: &ConfigSource, bytes: &'a [u8]) -> Result<&'a str
     let reject = |message: &str| ConfigError {
         source_name: source.to_string(),
         issues: vec![ConfigIssue {
+            file: None,
             line: None,
             message: message.to_owned(),
         }],
@@ -166,12 +170,16 @@ impl Validator<'_> {
     /// Records an issue with the value at `span`.
     pub(super) fn reject(&mut self, span: Option<std::ops::Range<usize>>, message: String) {
         let line = span.map(|span| line_of(self.text, span.start));
-        self.issues.push(ConfigIssue { line, message });
+        self.issues.push(ConfigIssue {
+            file: None,
+            line,
+            message,
+        });
     }
 }
 
 /// The number of the line that contains the byte at `offset`.
-pub(crate) fn line_of(text: &str, offset: usize) -> usize {
+fn line_of(text: &str, offset: usize) -> usize {
     text.as_bytes()[..offset.min(text.len())]
         .iter()
         .filter(|byte| **byte == b'\n')
@@ -189,6 +197,7 @@ pub(crate) fn syntax_issue_with_keys(text: &str, error: &toml::de::Error, more_k
     let line = error.span().map(|span| line_of(text, span.start));
     let raw = line.and_then(|line| text.lines().nth(line - 1));
     ConfigIssue {
+        file: None,
         line,
         message: error_messages::explain_error(error.message(), raw.unwrap_or_default(), more_keys),
     }

@@ -59,7 +59,7 @@ pub(crate) use layers::{BAKED_LAYER_HEADER, Layer, flatten_layers, is_baked_laye
 pub(crate) use limits::REQUEST_MAX;
 pub(crate) use listen::AdvertisedUrl;
 pub(crate) use load::{
-    ConfigError, ConfigIssue, ConfigSource, line_of, load, parse, syntax_issue, syntax_issue_with_keys, text,
+    ConfigError, ConfigIssue, ConfigSource, load, parse, syntax_issue, syntax_issue_with_keys, text,
 };
 pub(crate) use names::{ClusterToken, DiskLabel, MemberName};
 pub(crate) use node::{DataDisk, NodeName};

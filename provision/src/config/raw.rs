@@ -209,7 +209,7 @@ pub(crate) struct RawBackup {
     pub(crate) jitter: Option<TimeSpan>,
     pub(crate) dir: Option<Spanned<AbsolutePath>>,
     pub(crate) retention: Option<Spanned<RawRetention>>,
-    pub(crate) remote: Option<RawRemote>,
+    pub(crate) remote: Option<Spanned<RawRemote>>,
     #[serde(default)]
     pub(crate) archive: RawArchive,
     pub(crate) timeout: Option<Spanned<TimeSpan>>,

@@ -8,6 +8,7 @@ use url::Url;
 
 use super::AbsolutePath;
 use super::load::Validator;
+use super::raw::span_of;
 use super::secret::SecretSource;
 use super::spanned::Spanned;
 
@@ -17,19 +18,20 @@ const PREFIX_BYTES_MAX: usize = 512;
 /// Maximum number of recipients; each adds a line to the header of a backup.
 const RECIPIENTS_MAX: usize = 20;
 
+// Every key is optional here, because a file may override one key of another file.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawRemote {
-    kind: RemoteKind,
+    kind: Option<RemoteKind>,
     /// The URL of the store.
     endpoint: Option<Spanned<String>>,
     /// The name of the bucket, or of the container at Azure.
-    bucket: Spanned<String>,
+    bucket: Option<Spanned<String>>,
     /// The path in the bucket below which the backups are stored.
     prefix: Option<Spanned<String>>,
     /// The region of an S3 bucket.
     region: Option<Spanned<String>>,
-    credentials: KeySource,
+    credentials: Option<KeySource>,
     /// The profile in a credentials file of S3. By default the one named default.
     profile: Option<Spanned<String>>,
     /// The certificate of a private CA that the store uses.
@@ -147,19 +149,34 @@ impl Remote {
     }
 }
 
-pub(super) fn check_remote(raw: &RawRemote, validator: &mut Validator<'_>) -> Option<Remote> {
+pub(super) fn check_remote(table: &Spanned<RawRemote>, validator: &mut Validator<'_>) -> Option<Remote> {
+    let raw = table.get_ref();
+    let (Some(kind), Some(given_bucket), Some(credentials)) = (raw.kind, &raw.bucket, &raw.credentials) else {
+        for (key, is_set) in [
+            ("kind", raw.kind.is_some()),
+            ("bucket", raw.bucket.is_some()),
+            ("credentials", raw.credentials.is_some()),
+        ] {
+            if !is_set {
+                let message = format!("backup.remote.{key} is missing; see: provision explain backup.remote");
+                validator.reject(Some(table.span()), message);
+            }
+        }
+        return None;
+    };
+
     let endpoint = check_endpoint(raw, validator);
-    if raw.kind != RemoteKind::S3
+    if kind != RemoteKind::S3
         && let Some((key, span)) = first_s3_only_key(raw)
     {
         let message = format!("backup.remote.{key} is only for kind = \"s3\"");
         validator.reject(span, message);
     }
-    let bucket = raw.bucket.get_ref();
+    let bucket = given_bucket.get_ref();
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if !(1..=255).contains(&bucket.len()) || !bucket.bytes().all(is_allowed) {
         let message = format!("backup.remote.bucket = {bucket:?} is not a valid bucket name");
-        validator.reject(Some(raw.bucket.span()), message);
+        validator.reject(Some(given_bucket.span()), message);
     }
     let prefix = raw
         .prefix
@@ -195,12 +212,12 @@ pub(super) fn check_remote(raw: &RawRemote, validator: &mut Validator<'_>) -> Op
         found
     });
     Some(Remote {
-        kind: raw.kind,
+        kind,
         endpoint: endpoint?,
         bucket: bucket.clone(),
         prefix,
         region: region_text.to_owned(),
-        credentials: raw.credentials.clone(),
+        credentials: credentials.clone(),
         profile: raw.profile.as_ref().map(|it| it.get_ref().clone()),
         ca_file: raw.ca_file.clone(),
         virtual_host: raw.virtual_host,
@@ -228,11 +245,11 @@ fn first_s3_only_key(raw: &RawRemote) -> Option<(&'static str, Option<std::ops::
 
 fn check_endpoint(raw: &RawRemote, validator: &mut Validator<'_>) -> Option<Url> {
     let Some(given) = &raw.endpoint else {
-        if raw.kind == RemoteKind::Google {
+        if raw.kind == Some(RemoteKind::Google) {
             return Url::parse(GOOGLE_ENDPOINT).ok();
         }
         let message = "backup.remote.endpoint is missing; write \"https://HOST\" or \"https://HOST:PORT\"";
-        validator.reject(Some(raw.bucket.span()), message.to_owned());
+        validator.reject(span_of(raw.bucket.as_ref()), message.to_owned());
         return None;
     };
     match endpoint(given.get_ref()) {
@@ -283,7 +300,7 @@ fn check_recipients(raw: &RawRemote, validator: &mut Validator<'_>) {
     let Some(recipients) = &raw.encrypt_to else {
         let message = "backup.remote.encrypt_to is missing; to encrypt the copies in the bucket, write encrypt_to = [\"age1...\"] \
                        with the key from provision backup keygen; to store all keys and values in clear text, write encrypt_to = []";
-        validator.reject(Some(raw.bucket.span()), message.to_owned());
+        validator.reject(span_of(raw.bucket.as_ref()), message.to_owned());
         return;
     };
     for recipient in recipients {

@@ -94,8 +94,10 @@ pub(crate) fn show_history(context: &Context<'_>, hosts: &[Host]) -> Result<(), 
 
 pub(crate) fn show_settings(context: &Context<'_>, hosts: &[Host]) {
     let changes = hosts.iter().flat_map(|host| {
-        let line =
-            |SettingChange { key, old, new, .. }: &SettingChange| (host.name(), format!("{key}: {old} -> {new}"));
+        let line = |SettingChange { key, old, new, .. }: &SettingChange| {
+            let source = host.entry().origins.note(key);
+            (host.name(), format!("{key}: {old} -> {new}{source}"))
+        };
         host.changes.iter().map(line)
     });
     context.show_once(StepStatus::Pending, "setting", changes);

@@ -9,10 +9,10 @@ use super::applied_settings::StoredSettings;
 use super::confirm::PACKAGES;
 use super::context::{Context, Options};
 use super::requests::Change;
+use crate::cluster_file::ClusterFile;
 use crate::cluster_file::history::{self, History};
 use crate::cluster_file::listeners::REQUIRE_USERS;
 use crate::cluster_file::settings::{Settings, is_from_deploy};
-use crate::cluster_file::{ClusterFile, HostEntry};
 use crate::command::{CommandError, Hint, ShellCommand, rerun, shell_command};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
@@ -70,11 +70,19 @@ pub(super) fn prepare(
         let hint = Hint::text("once the skipped hosts serve again, run this command without --skip");
         return Err(CommandError::of_hosts(Exit::PartlyDone, format!("{cause}, and it needs all members")).hint(hint));
     }
-    let has_key = |host: &HostEntry| host.settings.get(REQUIRE_USERS).is_some();
-    let remove_key = Hint::text(format!("remove {REQUIRE_USERS} from {}", context.file_argument()));
+    let file = &context.file;
+    let with_key = file.hosts.iter().find_map(|host| host.origins.get(REQUIRE_USERS));
+    let remove_key =
+        with_key.map(|location| Hint::text(format!("remove {REQUIRE_USERS} from {}", location.file.display())));
+    let remove_like = (file.sources.len() > 1).then(|| {
+        Hint::text(format!(
+            "release {release} does not know the key like, so copy the inherited keys into {}, and remove it",
+            context.file_argument()
+        ))
+    });
     Err(
         CommandError::of_hosts(Exit::PartlyDone, format!("the hosts are prepared, but {cause}"))
-            .with_hints(context.file.hosts.iter().any(has_key).then_some(remove_key))
+            .with_hints(remove_key.into_iter().chain(remove_like))
             .with_hints(steps_with(package, &consents(&context)?)),
     )
 }

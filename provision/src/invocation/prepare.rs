@@ -162,12 +162,12 @@ pub(crate) fn presumed_configuration(global: &GlobalArguments) -> Result<Option<
     let mut below = image_layers(global)?;
     let mut all = [below.clone(), vec![main], read_drop_ins(global, paths::CONFIG_LAYERS)?].concat();
 
-    // The parser reports a malformed file under its own name. The layer repeats the other settings, because the default
-    // of a bucket is not valid without them.
+    // The parser reports a malformed file under its own name.
     all.retain(|layer| config::load::check_syntax(&layer.text).is_ok());
+    let settings = config::flatten_layers(&all).parse().expect("valid TOML");
     let defaults = Layer {
         name: "the defaults of release 0.5.0".to_owned(),
-        text: config::applied_settings(&config::flatten_layers(&all)),
+        text: config::defaults_up_to_0_5_0(&settings).to_string(),
     };
     below.insert(0, defaults);
     layered_above(global, below, name, text).map(Some)

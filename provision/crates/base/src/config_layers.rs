@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 
 use toml::{Table, Value};
 
+/// The longest chain of parents that `like` may form, for an image and for a cluster's file.
+pub const PARENTS_MAX: usize = 4;
+
 /// A value and its source file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {

@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::cluster_file::is_key_text;
 use crate::command::{CommandError, Hint};
 use crate::config::{Host, TimeSpan};
 
@@ -19,8 +20,6 @@ const LIFETIME_MIN: TimeSpan = TimeSpan::from_secs(60);
 const LIFETIME_MAX: TimeSpan = TimeSpan::from_hours(24 * 30);
 /// The size limit of a file of keys, which has less than 1 KiB for each.
 const KEY_FILE_BYTES_MAX: u64 = 64 << 10;
-/// The starts of the key types of OpenSSH.
-const KEY_TYPES: [&str; 3] = ["ssh-", "ecdsa-", "sk-"];
 /// Matches the kernel's and systemd's names of Ethernet interfaces.
 const ANY_INTERFACE: &str = "e*";
 /// The kernel's limit.
@@ -93,10 +92,7 @@ fn private_key_error(what: &str) -> CommandError {
 
 /// The keys in entry `number` of `ssh_keys`: a key, or a file of keys. Errors never quote a key.
 fn public_keys(entry: &str, number: usize, base: &Path) -> Result<Vec<String>, CommandError> {
-    let is_literal = entry.contains('\n')
-        || entry.contains("PRIVATE KEY")
-        || (entry.contains(' ') && KEY_TYPES.iter().any(|start| entry.starts_with(start)));
-    let (what, text) = if is_literal {
+    let (what, text) = if is_key_text(entry) {
         (format!("entry {number} of ssh_keys"), entry.to_owned())
     } else {
         let path = match (entry.strip_prefix("~/"), std::env::var_os("HOME")) {

@@ -73,8 +73,11 @@ pub(super) fn check_hosts<'a>(entries: &'a [HostEntry], base: &Path) -> Result<V
                 "the name becomes the host name, so use only letters, digits, dashes and dots".to_owned(),
             ));
         }
-        let settings = SeedSettings::parse(&entry.seed, &entry.address, base)
-            .map_err(|error| error.context(format!("the seed of {name}")))?;
+        let settings = SeedSettings::parse(&entry.seed, &entry.address, base).map_err(|error| {
+            entry
+                .origins
+                .locate("seed", error.context(format!("the seed of {name}")))
+        })?;
         hosts.push(SeededHost { entry, settings });
     }
     Ok(hosts)

@@ -151,7 +151,8 @@ fn check_names(file: &ClusterFile, arguments: &DeployArguments) -> Result<(), Co
     let is_listed = |name: &&String| file.hosts.iter().any(|host| host.name.as_str() == *name);
     let path = file.path.display();
     if let Some(name) = arguments.remove.iter().find(is_listed) {
-        let text = format!("--remove {name}: delete this host from {path} first");
+        let source = file.source_of("hosts").display();
+        let text = format!("--remove {name}: delete this host from {source} first");
         return Err(CommandError::usage(text));
     }
     if let Some(name) = arguments

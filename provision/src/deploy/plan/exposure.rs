@@ -2,7 +2,7 @@
 
 use super::securing::applied;
 use super::{Intent, Plan, select};
-use crate::cluster_file::listeners::PLAIN_PORT;
+use crate::cluster_file::listeners::{ACCEPT_UNAUTHENTICATED, PLAIN_PORT};
 use crate::cluster_file::{ClusterFile, HostEntry};
 use crate::command::guard::Consent;
 use crate::command::{CommandError, Hint};
@@ -66,10 +66,16 @@ fn guard_plain_clients(plan: &mut Plan<'_>, hosts: &[Host]) {
 /// The same refusals for a cluster that `deploy` does not create itself.
 pub(crate) fn check_new_cluster(file: &ClusterFile) -> Result<(), CommandError> {
     for entry in &file.hosts {
-        exposure::check(&wanted(entry, &file.clients), None)?;
-        refuse_publication(entry)?;
+        let checked = exposure::check(&wanted(entry, &file.clients), None).and_then(|()| refuse_publication(entry));
+        checked.map_err(|refusal| locate(entry, refusal))?;
     }
     Ok(())
+}
+
+/// Adds the line of the setting that is the most likely cause.
+fn locate(entry: &HostEntry, refusal: CommandError) -> CommandError {
+    let keys = ["tls.client_auth", PLAIN_PORT, "tls.mode", ACCEPT_UNAUTHENTICATED];
+    entry.origins.locate_at(&keys, refusal)
 }
 
 fn wanted<'a>(entry: &'a HostEntry, clients: &'a [ClientEntry]) -> Wanted<'a> {

@@ -98,7 +98,11 @@ fn check_drift(plan: &mut Plan<'_>, host: &Host) {
 
     for SettingChange { key, old, new, set_in } in &host.changes {
         if let Some(source) = set_in {
-            plan.refuse(host, &format!("{key} is {old} in {source}, but would become {new}"));
+            let file = host.entry().origins.note(key);
+            plan.refuse(
+                host,
+                &format!("{key} is {old} in {source}, but would become {new}{file}"),
+            );
             plan.advise(advice.clone());
         }
     }

@@ -16,6 +16,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use provision_base::config_file;
+use provision_base::config_layers::PARENTS_MAX;
 use provision_base::hint::Hint;
 use provision_base::paths::CONFIG_FILE;
 use provision_base::size::ByteSize;
@@ -34,8 +35,6 @@ use crate::support::error::{ImageError, file_error};
 const DISK_BYTES_MIN: u64 = 1 << 30;
 /// The largest disk that the partition layout was designed for.
 const DISK_BYTES_MAX: u64 = 16 << 40;
-/// More parents than this are taken for a cycle.
-const PARENTS_MAX: usize = 4;
 /// The images and base systems below `images/`.
 const RELEASED: [&str; 4] = ["single", "cluster", "debian-13", "debian-12"];
 
