@@ -20,12 +20,13 @@ build {
       "BUILDER=${lookup(local.prepared, "builder", "provision-image")}",
       "IMAGES=${local.images}",
       "IMAGE=${local.image_dir}",
+      "OWN_NAME=${var.image_name == "" ? local.image_name : ""}",
       "SYSTEM=${var.debian_release == "" ? "debian-${local.debian_release}" : ""}",
       "CONFIG=${var.provision_file}",
       "ARCHIVE=${local.archive}-${source.type}.tar",
     ]
     inline = [
-      "\"$BUILDER\" stage --images \"$IMAGES\" --image \"$IMAGE\" $${SYSTEM:+--system \"$SYSTEM\"} $${CONFIG:+--provision-file \"$CONFIG\"} --archive \"$ARCHIVE\" 2>&1",
+      "\"$BUILDER\" stage --images \"$IMAGES\" --image \"$IMAGE\" $${OWN_NAME:+--name \"$OWN_NAME\"} $${SYSTEM:+--system \"$SYSTEM\"} $${CONFIG:+--provision-file \"$CONFIG\"} --archive \"$ARCHIVE\" 2>&1",
     ]
   }
 

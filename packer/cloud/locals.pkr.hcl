@@ -10,13 +10,17 @@ locals {
   is_superseded = fileexists(lookup(local.prepared, "superseded_by", "/nonexistent"))
   images_check  = local.is_superseded ? file("/ -- The inputs ignore your new directory images: run `provision image inputs` again") : ""
 
-  images     = lookup(local.prepared, "images", "${path.root}/../../images")
-  image_dir  = contains(["single", "cluster"], var.image) ? "${local.images}/${var.image}" : var.image
-  image_toml = fileexists(abspath("${local.image_dir}/image.toml")) ? file(abspath("${local.image_dir}/image.toml")) : "name = 'none'"
-  image_name = var.image_name != "" ? var.image_name : regex_replace(local.image_toml, "(?ms)\\A.*?^[ \\t]*name\\s*=\\s*[\"']([^\"']+).*", "$1")
+  images    = lookup(local.prepared, "images", "${path.root}/../../images")
+  image_dir = contains(["single", "cluster"], var.image) ? "${local.images}/${var.image}" : var.image
 
-  selects_12     = regex_replace(local.image_toml, "(?m)^[ \\t]*system\\s*=.*debian-12", "") != local.image_toml
-  debian_release = var.debian_release != "" ? var.debian_release : local.selects_12 ? "12" : "13"
+  # Only the builder reads an image.toml. `stage` fails if its summary is out of date.
+  summary_file   = abspath("${local.top}${var.inputs}/summaries/${basename(abspath(local.image_dir))}.json")
+  summary        = jsondecode(fileexists(local.summary_file) ? file(local.summary_file) : "{}")
+  image_name     = var.image_name != "" ? var.image_name : lookup(local.summary, "name", "")
+  debian_release = var.debian_release != "" ? var.debian_release : lookup(local.summary, "system", "") == "debian-12" ? "12" : "13"
+
+  # This fails before an instance is paid for.
+  name_check = local.image_name == "" ? file("/ -- The inputs lack this image: run `provision image inputs --image DIR`") : ""
 
   # A unique name for each build. Google allows only lower case letters, digits and dashes.
   plain_name = regex_replace(lower(local.image_name), "[+.]", "-")

@@ -14,7 +14,7 @@ variable "image" {
 
 variable "inputs" {
   type        = string
-  description = "The directory that `provision image inputs` has prepared. Without it, provision-image must be in PATH."
+  description = "The directory that `provision image inputs` has prepared. Without it, set image_name, and put provision-image in PATH."
   default     = "target/images/bake"
 }
 
@@ -50,7 +50,7 @@ variable "provision_file" {
 
 variable "image_name" {
   type        = string
-  description = "Name of the image, without a file extension; by default the name in its image.toml."
+  description = "Name of the image, without a file extension; by default the name that `provision image inputs` has read from its image.toml."
   default     = ""
   validation {
     condition     = regex_replace(var.image_name, "^[A-Za-z0-9][A-Za-z0-9+.-]*$", "") == ""

@@ -71,7 +71,7 @@ build {
   provisioner "shell-local" {
     environment_vars = local.environment
     inline = [
-      "\"$BUILDER\" stage ${local.arguments} $${CONFIG:+--provision-file \"$CONFIG\"} --archive \"$WORK/description.tar\" 2>&1",
+      "\"$BUILDER\" stage ${local.arguments} $${OWN_NAME:+--name=\"$OWN_NAME\"} $${CONFIG:+--provision-file \"$CONFIG\"} --archive \"$WORK/description.tar\" 2>&1",
       "stat --dereference --format %s \"$HOLDFAST\" >\"$WORK/holdfast.size\"",
       "stat --dereference --format %s \"$PROVISION\" >\"$WORK/provision.size\"",
       "tar --append --file \"$WORK/description.tar\" --directory \"$WORK\" holdfast.size provision.size",
@@ -142,9 +142,14 @@ locals {
   ssh_key          = var.ssh_key != "" ? var.ssh_key : "${local.inputs}/key"
   output_dir       = var.output_dir != "" ? var.output_dir : lookup(local.prepared, "out", "")
 
-  image_dir  = contains(["single", "cluster"], var.image) ? "${lookup(local.prepared, "images", "")}/${var.image}" : var.image
-  image_toml = fileexists(abspath("${local.image_dir}/image.toml")) ? file(abspath("${local.image_dir}/image.toml")) : "name = 'none'"
-  image_name = var.image_name != "" ? var.image_name : regex_replace(local.image_toml, "(?ms)\\A.*?^[ \\t]*name\\s*=\\s*[\"']([^\"']+).*", "$1")
+  image_dir = contains(["single", "cluster"], var.image) ? "${lookup(local.prepared, "images", "")}/${var.image}" : var.image
+
+  # Only the builder reads an image.toml. An image of which it has no summary is presumed to have the name of its
+  # directory. `stage` fails if the name is another one.
+  dir_name     = basename(abspath(local.image_dir))
+  summary_file = abspath("${local.inputs}/summaries/${local.dir_name}.json")
+  summary      = jsondecode(fileexists(local.summary_file) ? file(local.summary_file) : "{}")
+  image_name   = var.image_name != "" ? var.image_name : lookup(local.summary, "name", local.dir_name)
 
   accelerator  = var.accelerator != "" ? var.accelerator : lookup(local.prepared, "accelerator", "tcg")
   qemu_binary  = var.qemu_binary != "" ? var.qemu_binary : lookup(local.prepared, "qemu_binary", "")
@@ -171,6 +176,7 @@ locals {
     "INPUTS=${local.inputs}",
     "IMAGE=${local.image_dir}",
     "NAME=${local.image_name}",
+    "OWN_NAME=${var.image_name == "" ? local.image_name : ""}",
     "BASE=${local.base_image}",
     "CONFIG=${var.provision_file}",
     "HOLDFAST=${local.holdfast_binary}",
@@ -211,7 +217,7 @@ variable "output_dir" {
 
 variable "image_name" {
   type        = string
-  description = "Name of the image, without a file extension; by default the name in its image.toml."
+  description = "Name of the image, without a file extension; by default the name that `provision image inputs` has read from its image.toml."
   default     = ""
   validation {
     condition     = regex_replace(var.image_name, "^[A-Za-z0-9][A-Za-z0-9+.-]*$", "") == ""

@@ -1,5 +1,5 @@
-# Only `packer init packer/plugins` reads this directory, with Packer 1.7 or later. Debian 12's Packer 1.6.6 has the
-# builders built in and rejects this block, so it is not in packer/cloud, which needs this step.
+# Only `packer init packer/plugins` reads this directory. packer/cloud needs that step. The block is not in that
+# template, because Debian 12's Packer 1.6.6 would then report a syntax error in place of the version that is needed.
 packer {
   required_plugins {
     qemu = {

@@ -137,6 +137,7 @@ fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
     let accelerator = Accelerator::choose(plan.accelerator, Some(&base.kernel));
     let builder = std::env::current_exe().map_err(file_error("find", Path::new("this program")))?;
     let images = absolute(&plan.images)?;
+    template::write_summaries(&dir, &plan.description.dir, &images)?;
     let mut files = vec![builder.clone(), base.disk.clone(), images.join("single/image.toml")];
 
     files.extend([key.private.clone(), key.private.with_extension("pub")]);

@@ -1,7 +1,7 @@
 //! Writes the archive that a template uploads to the guest.
 //!
-//! So `packer build` needs no preparation that depends on the image, the guest needs no network, and no script of the
-//! user runs on the build host.
+//! So `packer build` bakes the description as it is at that time, the guest needs no network, and no script of the user
+//! runs on the build host.
 //!
 //! ```text
 //! provision.toml     the configuration
@@ -18,7 +18,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use provision_base::hint::Hint;
 use provision_base::progress::Step;
+use provision_base::shell_command;
 use provision_base::subprocess::Subprocess;
 
 use super::download;
@@ -46,6 +48,9 @@ pub(crate) struct StageArguments {
     /// Without inputs: the directory of the released descriptions
     #[arg(long)]
     images: Option<PathBuf>,
+    /// Fail unless the description has this name
+    #[arg(long)]
+    name: Option<String>,
     /// Fail unless the description has this base system
     #[arg(long)]
     system: Option<String>,
@@ -62,11 +67,7 @@ pub(crate) struct StageArguments {
 
 pub(crate) fn stage(arguments: &StageArguments) -> Result<(), ImageError> {
     let description = read_description(arguments)?;
-    if let Some(system) = arguments.system.as_ref().filter(|it| **it != description.system.name) {
-        let own = &description.system.name;
-        let message = format!("its base system is {own}, not {system}; set the variable debian_release");
-        return Err(ImageError::invalid(&arguments.image, message));
-    }
+    check_summary(arguments, &description)?;
     let customization = &description.customization;
     let work = arguments.archive.with_extension("parts");
     remove(&work)?;
@@ -99,6 +100,30 @@ pub(crate) fn stage(arguments: &StageArguments) -> Result<(), ImageError> {
         .args(["--directory".as_ref(), tree.as_os_str(), ".".as_ref()])
         .run()?;
     remove(&work)
+}
+
+/// Fails if the template has another name or base system for the image than its description has now.
+fn check_summary(arguments: &StageArguments, description: &ImageDescription) -> Result<(), ImageError> {
+    for (what, presumed, own, variable) in [
+        ("name", &arguments.name, &description.name, "image_name"),
+        (
+            "base system",
+            &arguments.system,
+            &description.system.name,
+            "debian_release",
+        ),
+    ] {
+        if let Some(presumed) = presumed
+            && presumed != own
+        {
+            let message = format!("its {what} is {own}, but Packer has started with {presumed}");
+            let prepare = shell_command!["provision", "image", "inputs", "--image", arguments.image.display()];
+            return Err(ImageError::invalid(&arguments.image, message)
+                .hint(Hint::run("first run", prepare))
+                .hint(Hint::text(format!("or set the variable {variable}"))));
+        }
+    }
+    Ok(())
 }
 
 /// Also checks the description: with prepared inputs against their base system and their binaries, and otherwise with the

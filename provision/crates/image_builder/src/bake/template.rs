@@ -1,13 +1,18 @@
-//! The directory of the Packer template, which may be a copy that `provision image export` has written.
+//! The directory of the Packer template, which may be a copy that `provision image export` has written, and the
+//! summaries from which the templates learn about an image.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use provision_base::progress::warn;
+use serde::Serialize;
 
+use crate::description::ImageDescription;
 use crate::description::built_in::GENERATED_FILE;
 use crate::support::error::{ImageError, file_error};
+use crate::support::paths::absolute;
 use crate::support::remove::remove;
+use crate::support::sudo::create_dir_for_caller;
 
 /// The first Packer that accepts [`PLUGIN_BLOCK`]. Earlier ones have the QEMU builder built in.
 const FIRST_WITH_PLUGINS: (u32, u32) = (1, 7);
@@ -21,6 +26,44 @@ packer {
   }
 }
 "#;
+
+/// What a template must know about an image before it can run the builder.
+#[derive(Serialize)]
+struct Summary<'a> {
+    name: &'a str,
+    system: &'a str,
+}
+
+/// Writes the summaries of the released images in `images`, and of the image in `dir`. Those of other images stay, so
+/// that one directory of `inputs` serves several images.
+pub(super) fn write_summaries(inputs: &Path, dir: &Path, images: &Path) -> Result<(), ImageError> {
+    for released in ["single", "cluster"] {
+        // A mistake in the user's copy of another image must not stop this one. Its own bake reports the mistake.
+        if let Ok(description) = ImageDescription::read(&images.join(released), images) {
+            write_summary(inputs, &description)?;
+        }
+    }
+    write_summary(inputs, &ImageDescription::read(dir, images)?)
+}
+
+/// The file is named after the image's directory, because links can make Packer see another path to it.
+fn write_summary(inputs: &Path, description: &ImageDescription) -> Result<(), ImageError> {
+    let resolved = absolute(&description.dir)?;
+    let mut file_name = (description.dir.file_name().or(resolved.file_name()))
+        .unwrap_or_default()
+        .to_owned();
+    file_name.push(".json");
+
+    let summary = Summary {
+        name: &description.name,
+        system: &description.system.name,
+    };
+    let dir = inputs.join("summaries");
+    create_dir_for_caller(&dir)?;
+    let path = dir.join(file_name);
+    let text = serde_json::to_string_pretty(&summary).expect("it has only plain values");
+    fs::write(&path, text).map_err(file_error("write", &path))
+}
 
 fn files(template: &Path) -> Result<Vec<PathBuf>, ImageError> {
     let entries = fs::read_dir(template).map_err(file_error("list", template))?;

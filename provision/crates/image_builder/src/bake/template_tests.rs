@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use provision_base::subprocess::{CommandOutput, Subprocess};
 
 use crate::bake::packer::{self, PreparedInputs};
+use crate::bake::template::write_summaries;
 use crate::vm::guest::SshKey;
 
 fn repository() -> PathBuf {
@@ -66,15 +67,29 @@ impl DummyInputs {
             ..PreparedInputs::default()
         };
         prepared.write(dir.path()).expect("it can be written");
-        Self { dir }
+        let inputs = Self { dir };
+        inputs.summarize(&repository().join("images/single"));
+        inputs
+    }
+
+    fn summarize(&self, image: &Path) {
+        write_summaries(self.dir.path(), image, &repository().join("images")).expect("the image is valid");
+    }
+
+    /// Writes a directory with this `image.toml`, and returns its path.
+    fn write_image(&self, dir: &str, text: &str) -> String {
+        let dir = self.path(dir);
+        fs::create_dir_all(&dir).expect("it can be made");
+        fs::write(format!("{dir}/image.toml"), text).expect("it can be written");
+        dir
     }
 
     fn path(&self, name: &str) -> String {
         self.dir.path().join(name).display().to_string()
     }
 
-    /// Packer 1.6 does not know Amazon's settings for IMDSv2, so it gets a copy of `packer/cloud` without them. The job
-    /// `cloud-templates` validates the original with a current Packer.
+    /// Packer 1.6 does not know Amazon's settings for IMDSv2, so it gets a copy of `packer/cloud` without them, and
+    /// without the required version. The job `cloud-templates` validates the original with a current Packer.
     fn template_dir(&self, template: &str) -> PathBuf {
         let original = repository().join(template);
         if template != "packer/cloud" {
@@ -90,11 +105,16 @@ impl DummyInputs {
             }
             fs::write(copy.join(entry.file_name()), text).expect("it can be written");
         }
+        fs::remove_file(copy.join("version.pkr.hcl")).expect("it is there");
         copy
     }
 
     /// Runs `packer validate` on a template, with these inputs and further arguments.
     fn validate(&self, template: &str, image: &str, more: &[String]) -> CommandOutput {
+        self.run(&["validate", "-machine-readable"], template, image, more)
+    }
+
+    fn run(&self, command: &[&str], template: &str, image: &str, more: &[String]) -> CommandOutput {
         let variables = if template == "packer/image" {
             vec![("inputs", self.path("")), ("image", image.to_owned())]
         } else {
@@ -109,7 +129,7 @@ impl DummyInputs {
             .into_iter()
             .map(|(name, value)| format!("-var={name}={value}"));
         Subprocess::new("packer")
-            .args(["validate", "-machine-readable"])
+            .args(command)
             .args(given)
             .args(more)
             .arg(self.template_dir(template))
@@ -213,6 +233,54 @@ fn image_template_takes_prepared_values_unless_variables_replace_them() {
             ("base_checksum", "none"),
         ],
     );
+}
+
+#[test]
+#[ignore = "needs openssl and ssh-keygen"]
+fn templates_have_the_name_and_system_that_the_builder_reads() {
+    prerequisites::require!(BundledPacker, "openssl", "ssh-keygen");
+    let inputs = DummyInputs::new();
+    let clients = "[[settings.clients]]\nname = 'web'\nwrite = ['/web/']\n";
+    let marked = format!("\u{feff}name = 'a'\r\nlike = 'single'\r\n\"system\" = 'debian-12'\r\n{clients}");
+    let quoted = format!("\"name\" = '''b'''\nlike = 'single'\nsystem = 'debian-13' # not debian-12\n{clients}");
+    let images = [
+        (inputs.write_image("our image", &marked), "a", "12"),
+        (inputs.write_image("parent", &quoted) + "/", "b", "13"),
+        (
+            inputs.write_image("child", "name = 'c'\nlike = '../our image'"),
+            "c",
+            "12",
+        ),
+    ];
+    for (dir, ..) in &images {
+        inputs.summarize(dir.as_ref());
+    }
+
+    for (dir, name, release) in &images {
+        let [local, cloud] = ["packer/image", "packer/cloud"].map(|it| inputs.run(&["inspect"], it, dir, &[]).text());
+        for (printed, line) in [
+            (&local, format!("local.image_name: \"{name}\"")),
+            (&cloud, format!("local.image_name: \"{name}\"")),
+            (&cloud, format!("local.debian_release: \"{release}\"")),
+        ] {
+            assert!(printed.contains(&line), "{line}\n{printed}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs openssl and ssh-keygen"]
+fn cloud_template_refuses_an_unprepared_image_and_an_old_packer() {
+    prerequisites::require!(BundledPacker, "openssl", "ssh-keygen");
+    let inputs = DummyInputs::new();
+    let image = inputs.write_image("own", "name = 'own'\nlike = 'single'");
+    let outcome = inputs.validate("packer/cloud", &image, &[]);
+    assert!(!outcome.status.success());
+    assert!(outcome.text().contains("The inputs lack"), "{}", outcome.text());
+
+    let validate = packer::command().arg("validate").arg(repository().join("packer/cloud"));
+    let printed = validate.run_unchecked().expect("packer runs").text();
+    assert!(printed.contains("Unsupported Packer Core version"), "{printed}");
 }
 
 #[test]
