@@ -213,13 +213,13 @@ named-programs:
 # For builds beside other steps, whose lines would break up the progress bar. One crate can take minutes.
 WITH_HEARTBEAT := AROUND_CARGO="CARGO_TERM_PROGRESS_WHEN=never packaging/tools/with-heartbeat Compiling"
 
-# The base system needs only the small image builder, so it is built while the other binaries compile. It needs
-# root; the password is asked for first, because the compiler's output would hide the prompt.
+# The base system needs only the small image builder, so it is built while the other binaries compile. If it needs
+# sudo, the password is asked for first, because the compiler's output would hide the prompt.
 .PHONY: programs-and-base
 programs-and-base:
 	@packaging/tools/check-machine $(if $(filter published,$(BUILD)),,build) $(or $(PACKAGE_SET),bake)
 	@$(MAKE) $(WITH_HEARTBEAT) builder
-	@[ "$$(id -u)" = 0 ] || compgen -G '$(IMAGES)/*-base.qcow2' >/dev/null || sudo true
+	@packaging/tools/check-machine base
 	@$(MAKE) $(WITH_HEARTBEAT) --jobs=2 programs base-disk
 
 .PHONY: builder

@@ -13,7 +13,8 @@ const STAND_INS: &str = r#"
     program bin/apt-get 'echo "apt-get $*"; exit 1'
     # The default user of a cloud image, whom `sudo --validate` would ask for a password.
     program bin/id 'echo 1000'
-    program bin/sudo '[ "$1" != --validate ] && exec "$@"'
+    program bin/sudo '[ "$1" != --validate ] && [ -z "$NO_SUDO" ] && exec "$@"'
+    program bin/unshare '[ -z "$NO_NAMESPACES" ] || { echo "unshare: $NO_NAMESPACES" >&2; exit 1; }'
     program bin/dpkg 'echo amd64'
     program bin/dpkg-query 'case " $MISSING " in *" $4 "*) ;; *) printf "ii " ;; esac'
     program bin/qemu-system-x86_64 true
@@ -58,6 +59,18 @@ fn missing_tools_are_named_before_anything_compiles() {
 fn machine_that_cannot_bake_is_referred_to_make_run() {
     let printed = make("appliance", "fdisk", QEMU_PLUGIN);
     assert!(printed.contains("hint: `make run`"), "{printed}");
+}
+
+#[test]
+fn bake_needs_either_user_namespaces_or_sudo() {
+    for (arguments, expected) in [
+        ("image NO_SUDO=1", "cargo build"),
+        ("image NO_NAMESPACES=denied", "cargo build"),
+        ("image NO_SUDO=1 NO_NAMESPACES=denied", "namespaces (unshare: denied)"),
+    ] {
+        let printed = make(arguments, "", QEMU_PLUGIN);
+        assert!(printed.contains(expected), "{arguments}: {printed}");
+    }
 }
 
 #[test]

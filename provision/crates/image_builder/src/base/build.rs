@@ -1,13 +1,16 @@
 use std::fs;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
+use nix::sys::stat::{Mode, umask};
 use provision_base::hint::Hint;
-use provision_base::progress::{Step, skip};
+use provision_base::progress::{Step, note, skip};
 use provision_base::shell_command;
 use provision_base::subprocess::SubprocessError;
 
+use super::privileges::{Obstacle, Privileges};
 use super::sources::{AptSources, mirror_digest};
+use super::user_namespace::{self, PROXY_VARIABLES, UserNamespace};
 use super::{disk, tree};
 use crate::description::{BaseSystem, ImageDescription};
 use crate::support::digest;
@@ -17,7 +20,7 @@ use crate::support::remove::remove;
 use crate::support::sudo::{chown_to_caller, create_dir_for_caller};
 
 /// The version of the build procedure. Increment it when the disk assembly changes.
-const RECIPE_VERSION: &str = "4";
+const RECIPE_VERSION: &str = "5";
 
 /// The output files of a base build.
 pub(crate) struct BaseFiles {
@@ -65,17 +68,20 @@ pub(crate) fn check_mirror(description: &ImageDescription, disk: &Path) -> Resul
 }
 
 /// Builds the base disk in `dir`, unless its inputs are unchanged. Trees are cached in `cache`.
-///
-/// Only root can set the file owners inside the image, so other users re-execute through sudo.
 pub(crate) fn build(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<BaseFiles, ImageError> {
     let files = BaseFiles::new(system, dir);
     for needed in [dir, cache] {
         create_dir_for_caller(needed)?;
     }
-    if !nix::unistd::geteuid().is_root() {
-        build_with_sudo(system, dir, cache)?;
-        return Ok(files);
+    match Privileges::for_building(system)? {
+        Privileges::Root => build_as_root(system, &files, cache)?,
+        Privileges::UserNamespace => build_in_namespace(system, dir, cache)?,
+        Privileges::Sudo(obstacle) => build_with_sudo(&obstacle, system, dir, cache)?,
     }
+    Ok(files)
+}
+
+fn build_as_root(system: &BaseSystem, files: &BaseFiles, cache: &Path) -> Result<(), ImageError> {
     // Builds for all output directories share the cache's trees and its work directory.
     let _lock = DirLock::wait(cache, "base")?;
     let sources = AptSources::new(&system.suite, system.mirror.as_ref())?;
@@ -86,10 +92,10 @@ pub(crate) fn build(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<Bas
             "base",
             format!("The base system is up to date: {}", files.disk.display()),
         );
-        return Ok(files);
+        return Ok(());
     }
     let step = Step::start("base", "Creating the disk of the base system");
-    match assemble(system, &tar, cache, &files) {
+    match assemble(system, &tar, cache, files) {
         Ok(()) => {
             for (path, text) in [
                 (&mirror_file(&files.disk), mirror_digest(&sources.mirror)),
@@ -99,7 +105,7 @@ pub(crate) fn build(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<Bas
                 chown_to_caller(path)?;
             }
             step.done(files.disk.display());
-            Ok(files)
+            Ok(())
         }
         Err(error) => {
             step.failed();
@@ -109,11 +115,17 @@ pub(crate) fn build(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<Bas
 }
 
 fn assemble(system: &BaseSystem, tar: &Path, cache: &Path, files: &BaseFiles) -> Result<(), ImageError> {
-    let work = cache.join("work");
+    let work = user_namespace::scratch_dir().as_deref().unwrap_or(cache).join("work");
     remove(&work)?;
     fs::create_dir_all(&work).map_err(file_error("create", &work))?;
     let root = work.join("tree");
-    tree::unpack(system, tar, &root)?;
+
+    // systemctl creates directories in the tree, whose modes must not depend on the user's umask.
+    let users_umask = umask(Mode::S_IWGRP | Mode::S_IWOTH);
+    let unpacked = tree::unpack(system, tar, &root);
+    umask(users_umask);
+    unpacked?;
+
     // The stamp describes the previous files, so it is removed before they are replaced.
     remove(&files.stamp)?;
     for (name, copy) in [("vmlinuz", &files.kernel), ("initrd.img", &files.initrd)] {
@@ -125,13 +137,32 @@ fn assemble(system: &BaseSystem, tar: &Path, cache: &Path, files: &BaseFiles) ->
     }
     // Beside its final name, because the cache may be on another file system.
     let made = files.disk.with_extension("part");
+    remove(&made)?;
     disk::assemble(&root, system.disk_bytes, &work, &made)?;
     fs::rename(&made, &files.disk).map_err(file_error("rename", &made))?;
     chown_to_caller(&files.disk)?;
     remove(&work)
 }
 
-fn build_with_sudo(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<(), ImageError> {
+fn build_in_namespace(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<(), ImageError> {
+    let namespace = UserNamespace::new().map_err(file_error("create a directory in", Path::new("/tmp")))?;
+    build_through(namespace.command(), system, dir, cache)
+}
+
+fn build_with_sudo(obstacle: &Obstacle, system: &BaseSystem, dir: &Path, cache: &Path) -> Result<(), ImageError> {
+    note("base", format!("Using sudo, because {obstacle}"));
+    let mut sudo = Command::new("sudo");
+    for name in PROXY_VARIABLES {
+        if std::env::var_os(name).is_some() {
+            sudo.arg(format!("--preserve-env={name}"));
+        }
+    }
+    sudo.arg("--");
+    build_through(sudo, system, dir, cache).map_err(|error| error.hint(obstacle.remedy()))
+}
+
+/// Runs `image base` of this binary through `wrapper`, which makes it root.
+fn build_through(mut wrapper: Command, system: &BaseSystem, dir: &Path, cache: &Path) -> Result<(), ImageError> {
     let program = std::env::current_exe().map_err(file_error("find", Path::new("provision")))?;
     let mirror_flags = system.mirror.as_ref().map(|mirror| {
         [
@@ -141,14 +172,7 @@ fn build_with_sudo(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<(), 
             mirror.security.as_str(),
         ]
     });
-
-    // sudo would drop these variables, without which the mirror may be unreachable.
-    let proxies = ["http_proxy", "https_proxy", "no_proxy"]
-        .into_iter()
-        .filter(|name| std::env::var_os(name).is_some());
-    let status = std::process::Command::new("sudo")
-        .args(proxies.map(|name| format!("--preserve-env={name}")))
-        .arg("--")
+    let status = wrapper
         .arg(&program)
         .args(["image", "base", "--system"])
         .arg(&system.dir)
@@ -158,17 +182,14 @@ fn build_with_sudo(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<(), 
         .arg(cache)
         .args(mirror_flags.into_iter().flatten())
         // The caller prints the result.
-        .stdout(std::process::Stdio::null())
+        .stdout(Stdio::null())
         .status()
-        .map_err(|source| match source.kind() {
-            ErrorKind::NotFound => ImageError::NeedsRoot,
-            _ => SubprocessError::from_spawn("sudo", source).into(),
-        })?;
+        .map_err(|source| SubprocessError::from_spawn(wrapper.get_program(), source))?;
     if status.success() {
         return Ok(());
     }
     Err(SubprocessError::Failed {
-        command: format!("sudo -- {} image base", program.display()),
+        command: format!("{} {} image base", wrapper.get_program().display(), program.display()),
         code: status.code(),
         message: "see above".to_owned(),
     }

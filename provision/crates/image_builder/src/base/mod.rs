@@ -5,9 +5,11 @@ mod build;
 pub(crate) mod commands;
 mod disk;
 mod layout;
+mod privileges;
 mod sources;
 pub(crate) mod tools;
 mod tree;
+mod user_namespace;
 
 pub(super) use boot_loader::BOOT_LOADER_PACKAGES;
 pub(super) use build::{BaseFiles, build, check_mirror};

@@ -1,9 +1,11 @@
 //! The apt sources of a build: the image's mirror, or else the host's, or else Debian's. The base system keeps no trace
 //! of them.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use provision_base::subprocess::Subprocess;
 
@@ -16,6 +18,8 @@ const DEBIAN_SECURITY_MIRROR: &str = "http://deb.debian.org/debian-security";
 /// Debian's archive keys, from the package debian-archive-keyring.
 const DEBIAN_KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 const APT_DIR: &str = "/etc/apt";
+/// Timeout for the download of one index, which has about 150 kB.
+const INDEX_TIMEOUT: Duration = Duration::from_secs(60);
 /// These names distinguish Debian's archive from Ubuntu's, which has the same layout.
 const CODENAMES: [&str; 6] = ["bullseye", "bookworm", "trixie", "forky", "duke", "sid"];
 /// Many vendors use these names too.
@@ -57,6 +61,22 @@ impl AptSources {
         ]
     }
 
+    /// Whether apt, run by this user, gets the index of both archives.
+    pub(super) fn is_reachable(&self, suite: &str) -> bool {
+        let download = |url: String| {
+            let dir = tempfile::tempdir().ok()?;
+            let helper = Subprocess::new("/usr/lib/apt/apt-helper").args(["download-file", &url]);
+            helper.arg(dir.path().join("index")).timeout(INDEX_TIMEOUT).run().ok()
+        };
+        let Mirror { main, security } = &self.mirror;
+        let indexes = [
+            format!("{main}/dists/{suite}/InRelease"),
+            format!("{security}/dists/{suite}-security/InRelease"),
+        ];
+        // A URL with credentials needs no others, and must not appear in a command line.
+        (indexes.into_iter()).all(|url| url.contains('@') || download(url).is_some())
+    }
+
     /// Host name of the mirror, for display.
     pub(crate) fn host(&self) -> &str {
         let authority = self.mirror.main.split('/').nth(2).unwrap_or_default();
@@ -67,6 +87,14 @@ impl AptSources {
 /// Identifies a mirror without revealing credentials in the host's URLs.
 pub(super) fn mirror_digest(mirror: &Mirror) -> String {
     digest::of_parts(vec![mirror.main.clone(), mirror.security.clone()])
+}
+
+/// The first of apt's file `name`, its directory and its drop-ins that this user may not read.
+pub(super) fn root_only_apt_file(name: &str) -> Option<PathBuf> {
+    let is_denied = |path: &PathBuf| File::open(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+    let mut paths = with_drop_ins(Path::new(APT_DIR), name);
+    paths.push(Path::new(APT_DIR).join(format!("{name}.d")));
+    paths.into_iter().find(is_denied)
 }
 
 /// The file `name`, and the files in `name.d`.

@@ -40,6 +40,9 @@ pub(super) fn packages(system: &BaseSystem, sources: &AptSources, cache: &Path) 
     let (suite, mirror) = (&system.suite, sources.host());
     let what = format!("Building the base system (Debian {suite} from {mirror})");
     let log = cache.join("mmdebstrap.log");
+    // An interrupted build under sudo leaves these to root.
+    remove(&part)?;
+    remove(&log)?;
     let installed = installer(system, sources, &part)
         .log(&log)
         .timeout(INSTALL_TIMEOUT)
@@ -67,6 +70,8 @@ pub(super) fn unpack(system: &BaseSystem, tar: &Path, tree: &Path) -> Result<(),
             "--numeric-owner",
             "--xattrs",
             "--xattrs-include=*",
+            // A user namespace cannot create device nodes, and a host mounts its own /dev.
+            "--exclude=./dev/*",
         ])
         .arg("--file")
         .arg(tar)

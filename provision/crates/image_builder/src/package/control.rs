@@ -5,7 +5,7 @@ use provision_base::elf;
 
 /// The packages needed to bake images. `packaging/tools/install-packages` explains why each package is needed. Signing
 /// and comparing images need fewer packages.
-const BAKE_DEPS: [&str; 13] = [
+const BAKE_DEPS: [&str; 14] = [
     "binutils",
     "debian-archive-keyring",
     "dosfstools",
@@ -18,6 +18,7 @@ const BAKE_DEPS: [&str; 13] = [
     "openssh-client",
     "packer",
     "qemu-utils",
+    "uidmap",
     "zstd",
 ];
 const BAKE_DEPS_AMD64: [&str; 3] = ["grub-common", "grub-pc-bin", "qemu-system-x86"];

@@ -37,8 +37,11 @@ pub(crate) enum ImageError {
     Subprocess(#[from] SubprocessError),
     #[error("Packer has no QEMU plugin")]
     PluginNotInstalled,
-    #[error("only root can build the base system, and sudo is not installed")]
-    NeedsRoot,
+    #[error("cannot build the base system: {reason}, and sudo is not installed")]
+    NeedsRoot {
+        /// Why a user namespace is no alternative.
+        reason: String,
+    },
     /// A guest did not reach an expected state.
     #[error("{machine}: {message}; end of its serial log {}:\n{tail}", log.display())]
     Guest {
@@ -100,7 +103,7 @@ impl ImageError {
                 "run",
                 shell_command!["packer", "plugins", "install", "github.com/hashicorp/qemu"],
             )],
-            ImageError::NeedsRoot => vec![Hint::text("run this command as root")],
+            ImageError::NeedsRoot { .. } => vec![Hint::text("run this command as root")],
             ImageError::OverBudget { .. } => vec![Hint::text("reduce it, or raise [budget] in its image.toml")],
             ImageError::Busy { .. } => vec![Hint::text("wait for it to finish, or choose another directory")],
             ImageError::Missing { remedy, .. } => vec![remedy.clone()],
