@@ -16,6 +16,7 @@ use crate::description::{BaseSystem, ImageDescription};
 use crate::support::digest;
 use crate::support::error::{ImageError, file_error};
 use crate::support::lock::DirLock;
+use crate::support::paths::absolute;
 use crate::support::remove::remove;
 use crate::support::sudo::{chown_to_caller, create_dir_for_caller};
 
@@ -82,6 +83,9 @@ pub(crate) fn build(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<Bas
 }
 
 fn build_as_root(system: &BaseSystem, files: &BaseFiles, cache: &Path) -> Result<(), ImageError> {
+    // systemctl cannot enable units in a tree whose path has `..`.
+    let cache = &absolute(cache)?;
+
     // Builds for all output directories share the cache's trees and its work directory.
     let _lock = DirLock::wait(cache, "base")?;
     let sources = AptSources::new(&system.suite, system.mirror.as_ref())?;
