@@ -25,7 +25,7 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(7200);
 /// The number of cached trees that are kept. Older trees are removed.
 const CACHED_TREES_MAX: usize = 3;
 /// Part of the cache key: increment when the way the tree is built changes.
-const RECIPE_VERSION: &str = "4";
+const RECIPE_VERSION: &str = "5";
 /// A fixed date (Debian 12's release) for tools that write timestamps into files (initramfs, password ages), so that
 /// the tree is reproducible.
 const SOURCE_DATE_EPOCH: &str = "1686355200";
@@ -141,6 +141,10 @@ fn installer(system: &BaseSystem, sources: &AptSources, output: &Path) -> Subpro
         .input(sources.lines(&system.suite).join("\n") + "\n")
         .env("DEBIAN_FRONTEND", "noninteractive")
         .env("SOURCE_DATE_EPOCH", SOURCE_DATE_EPOCH)
+        // Root's own settings of Python would change the bytecode in the tree. Only py3compile is to write it: the
+        // bytecode of an import depends on the time of its source file, which the tar file does not keep.
+        .without_variables("PYTHON")
+        .env("PYTHONDONTWRITEBYTECODE", "1")
 }
 
 fn apply_overlay(system: &BaseSystem, tree: &Path) -> Result<(), ImageError> {
