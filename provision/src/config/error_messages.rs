@@ -8,6 +8,17 @@ const LINE_CHARACTERS_MAX: usize = 120;
 /// The message for an error in `line`. An unknown key may also be a misspelling of one of `more_keys`.
 pub(super) fn explain_error(message: &str, line: &str, more_keys: &[&str]) -> String {
     let line = line.trim();
+
+    // The message reaches journals, and the read-only login.
+    let (key, value) = line.split_once(['=', ':']).unwrap_or((line, ""));
+    let has_login = value.contains("://") && value.contains('@') && !value.contains("ssh://");
+    if line.contains("password") || line.contains("PRIVATE KEY") || has_login {
+        let key = key.split_whitespace().next().unwrap_or_default();
+        return format!(
+            "this line, which begins with {key}, is not valid; it is not shown, because it may have a secret"
+        );
+    }
+
     let known = unknown_word(message, more_keys)
         .or_else(|| wrong_type(message, line))
         .or_else(|| missing_field(message));

@@ -264,6 +264,20 @@ mod tests {
     }
 
     #[test]
+    fn errors_quote_no_secret() {
+        for text in [
+            "server.flags.discovery-password = hunter2",
+            "[server.flags]\ndiscovery-password: hunter2",
+            "server.flags = { discovery-password = hunter2 }",
+            "backup.remote.proxy = http://me:hunter2@proxy",
+            "cluster.read_only_keys = ['-----BEGIN OPENSSH PRIVATE KEY----- hunter2']",
+        ] {
+            let found = issues(text);
+            assert!(found[0].0.is_some() && !found[0].1.contains("hunter2"), "{found:?}");
+        }
+    }
+
+    #[test]
     fn common_mistakes_get_corrections() {
         for (raw, expected) in [
             (

@@ -203,10 +203,9 @@ pub(super) fn check_remote(table: &Spanned<RawRemote>, validator: &mut Validator
             .ok()
             .filter(|url| url.scheme() == "http" && url.host_str().is_some());
         if found.is_none() {
-            let message = format!(
-                "backup.remote.proxy = {:?} is not the address of an HTTP proxy; write \"http://HOST:PORT\"",
-                proxy.get_ref()
-            );
+            // The URL may have a password.
+            let message =
+                "backup.remote.proxy is not the address of an HTTP proxy; write \"http://HOST:PORT\"".to_owned();
             validator.reject(Some(proxy.span()), message);
         }
         found
