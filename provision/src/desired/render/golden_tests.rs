@@ -162,6 +162,10 @@ fn test_cases_and_golden_dirs_have_the_same_names() {
     assert_eq!(dirs, cases);
 }
 
+/// No golden case has the units of these settings.
+pub(super) const BUCKET_WITHOUT_ARCHIVE: &str = "[backup]\narchive.enabled = false\n[backup.remote]\nkind = \"s3\"\n\
+    bucket = \"backups\"\nendpoint = \"https://s3.example.net\"\ncredentials = \"credential:s3\"\nencrypt_to = []\n";
+
 #[test]
 fn every_template_is_rendered() {
     let templates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../templates");
@@ -172,10 +176,8 @@ fn every_template_is_rendered() {
         .flat_map(|desired| desired.files)
         .map(|file| file.path)
         .collect();
-    let without_archive = "[backup]\narchive.enabled = false\n[backup.remote]\nkind = \"s3\"\nbucket = \"backups\"\n\
-        endpoint = \"https://s3.example.net\"\ncredentials = \"credential:s3\"\nencrypt_to = []\n";
     rendered.extend(
-        crate::desired::desired_for(without_archive)
+        crate::desired::desired_for(BUCKET_WITHOUT_ARCHIVE)
             .files
             .into_iter()
             .map(|file| file.path),

@@ -196,9 +196,11 @@ static KNOWN_SKELETONS: LazyLock<BTreeMap<String, BTreeSet<String>>> = LazyLock:
 fn known_skeletons() -> BTreeMap<String, BTreeSet<String>> {
     let mut known: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let golden = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-    for case in std::fs::read_dir(golden).expect("cases") {
+    let cases = std::fs::read_dir(golden).expect("cases").map(|case| {
         let path = case.expect("a case").path().join("config.toml");
-        let text = std::fs::read_to_string(path).expect("a configuration");
+        std::fs::read_to_string(path).expect("a configuration")
+    });
+    for text in cases.chain([super::golden_tests::BUCKET_WITHOUT_ARCHIVE.to_owned()]) {
         for file in desired_for(&text).files {
             known
                 .entry(skeleton_key(&file).to_owned())
