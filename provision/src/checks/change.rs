@@ -32,6 +32,7 @@ pub(super) fn needs_surroundings(applied: &Spec, wanted: &Spec) -> bool {
         backup: unrelated.backup,
         drill: unrelated.drill,
         alerts: unrelated.alerts,
+        read_only_keys: unrelated.read_only_keys,
         notes: unrelated.notes,
         ..applied.clone()
     };

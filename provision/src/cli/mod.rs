@@ -5,6 +5,7 @@ mod help;
 #[cfg(test)]
 mod hint_tests;
 mod manual;
+mod read_only;
 #[cfg(test)]
 mod reference_tests;
 mod request;
@@ -268,7 +269,7 @@ fn execute(
         Command::GrowData => grow_data::run(global, output),
         Command::RetryStart => retry_start::run(global, output),
         Command::Status(arguments) if let Some(file) = &arguments.all_hosts.cluster => {
-            cluster_status::run(file, arguments.all, output)
+            cluster_status::run(file, arguments, output)
         }
         Command::Status(arguments) => status::run(global, arguments, output),
         Command::Greet(arguments) if arguments.console => console::run(global),

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use clap::Args;
 use serde_json::Value;
 
+use super::read_only;
 use crate::command::{CommandError, Hint, rerun};
 use crate::exit_code::Exit;
 use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
@@ -12,28 +13,50 @@ use crate::output::Output;
 use crate::remote::request::{Envelope, Failure, Handler, Outcome, Settings};
 use crate::{deploy, recovery, version};
 
-const HANDLERS: [&[Handler]; 2] = [deploy::requests::HANDLERS, recovery::HANDLERS];
+pub(super) const HANDLERS: [&[Handler]; 2] = [deploy::requests::HANDLERS, recovery::HANDLERS];
 
 #[derive(Debug, Args)]
 pub(super) struct RequestArguments {
     /// The release of the provision that sends the request
-    release: String,
+    #[arg(required_unless_present_any = ["relay", "accept"], requires = "name")]
+    release: Option<String>,
     /// The type of the request, whose content is on standard input
-    name: String,
+    name: Option<String>,
+    /// Pass a query of the read-only login to its socket; used by sshd
+    #[arg(long, conflicts_with_all = ["release", "accept"])]
+    relay: bool,
+    /// Answer one query on that socket; used by a unit
+    #[arg(long, conflicts_with = "release")]
+    accept: bool,
 }
 
 /// A request that fails has an outcome too, so only a request that cannot be read is an error.
 pub(super) fn run(arguments: &RequestArguments, output: &Output) -> Result<Exit, CommandError> {
-    let (own, other) = (version::release(version::current()), &arguments.release);
+    let (release, name) = match (&arguments.release, &arguments.name) {
+        (Some(release), Some(name)) => (release, name),
+        _ if arguments.relay => return read_only::relay(output),
+        _ => return read_only::accept(),
+    };
+    require_release(release)?;
+    let handler = HANDLERS.into_iter().flatten().find(|handler| handler.name == name);
+    let handler = handler.ok_or_else(|| CommandError::usage(format!("there is no request {name}")))?;
+    let envelope = serde_json::from_reader(std::io::stdin().lock())
+        .map_err(|error| CommandError::usage(format!("cannot read the request: {error}")))?;
+
+    output.raw(&format!("\n{}\n", serde_json::json!(serve(handler, envelope))));
+    Ok(Exit::Done)
+}
+
+pub(super) fn require_release(other: &str) -> Result<(), CommandError> {
+    let own = version::release(version::current());
     if other != own {
         let cause = format!("this provision is of release {own}, and serves no request of release {other}");
         return Err(CommandError::refused(cause));
     }
-    let handler = HANDLERS.into_iter().flatten().find(|it| it.name == arguments.name);
-    let handler = handler.ok_or_else(|| CommandError::usage(format!("there is no request {}", arguments.name)))?;
-    let envelope: Envelope<Value> = serde_json::from_reader(std::io::stdin().lock())
-        .map_err(|error| CommandError::usage(format!("cannot read the request: {error}")))?;
+    Ok(())
+}
 
+pub(super) fn serve(handler: &Handler, envelope: Envelope<Value>) -> Outcome<Value, Failure> {
     rerun::remember(&Vec::from_iter(envelope.command_line.into_iter().map(OsString::from)));
     let global = match envelope.settings {
         Settings::Applied => GlobalArguments::for_this_host(ConfigVersion::Applied),
@@ -45,22 +68,15 @@ pub(super) fn run(arguments: &RequestArguments, output: &Output) -> Result<Exit,
     };
 
     let recording = Output::recording();
-    let result = (handler.serve)(envelope.request, &global, &recording).map_err(|error| Failure {
-        kind: error.kind(),
-        cause: error.cause().to_string(),
-        hints: error
-            .hints()
-            .iter()
-            .filter(|hint| can_be_followed(hint))
-            .cloned()
-            .collect(),
+    let result = (handler.serve)(envelope.request, &global, &recording).map_err(|error| {
+        let mut failure = Failure::of(&error);
+        failure.hints.retain(can_be_followed);
+        failure
     });
-    let outcome = Outcome {
+    Outcome {
         steps: recording.recorded(),
         result,
-    };
-    output.raw(&format!("\n{}\n", serde_json::json!(outcome)));
-    Ok(Exit::Done)
+    }
 }
 
 /// The operator's command may lack the flag that the command of a host would take.

@@ -41,6 +41,7 @@ pub(crate) enum ClusterMode {
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawCluster {
     pub(crate) token: Option<ClusterToken>,
+    pub(crate) read_only_keys: Option<Vec<super::SshPublicKey>>,
     mode: Option<ClusterMode>,
     members: Option<Spanned<Vec<RawMember>>>,
     srv_domain: Option<Spanned<DomainName>>,

@@ -20,7 +20,7 @@ use super::storage::{Compaction, check_storage};
 use super::time_span::Latency;
 use super::timing::check_timing;
 use super::tls::{Tls, TlsMode, check_schemes, check_tls};
-use super::{AbsolutePath, ByteSize, Calendar, CheckId, Checks, ClusterToken, HttpUrl, TimeSpan};
+use super::{AbsolutePath, ByteSize, Calendar, CheckId, Checks, ClusterToken, HttpUrl, SshPublicKey, TimeSpan};
 
 /// The supported version of the configuration's format.
 const SCHEMA: u64 = 1;
@@ -40,6 +40,8 @@ pub(crate) struct Spec {
     pub(crate) accepts_network_storage: bool,
     pub(crate) token: ClusterToken,
     pub(crate) cluster: Cluster,
+    /// The keys of the login that can only plan and ask for the status.
+    pub(crate) read_only_keys: Vec<SshPublicKey>,
     /// How the server starts if it has no data yet. This value does not come from the configuration file.
     pub(crate) start: StartMode,
     pub(crate) listen: Listen,
@@ -168,6 +170,7 @@ impl Spec {
             accepts_network_storage: raw.preflight.accept_network_storage.unwrap_or(false),
             token: raw.cluster.token.clone().unwrap_or_else(default_token),
             cluster,
+            read_only_keys: raw.cluster.read_only_keys.clone().unwrap_or_default(),
             start: StartMode::New,
             listen,
             quota,

@@ -40,7 +40,7 @@ pub(crate) struct StoredSettings {
 
 impl StoredSettings {
     pub(crate) fn read(remote: &Remote) -> Result<StoredSettings, CommandError> {
-        let applied = remote.run(&Script::ReadFile(paths::APPLIED_CONFIG))?;
+        let applied = remote.read_text(paths::APPLIED_CONFIG)?.unwrap_or_default();
         let has_former_defaults = if applied.is_empty() {
             let state: State = remote.read_record(paths::STATE_FILE)?.unwrap_or_default();
             !state.files.is_empty() && !state.has_closed_defaults

@@ -128,11 +128,12 @@ pub(crate) fn show_plan(
     hosts: &[Host],
     plan: &Plan<'_>,
     client_steps: &[(String, String)],
+    unchecked_steps: usize,
     consents: &[Consent],
 ) -> Result<Exit, CommandError> {
     let output = context.output;
     show_settings(context, hosts);
-    let mut count = 0;
+    let mut count = unchecked_steps;
     for step in &plan.steps {
         for host in &step.hosts {
             let (phase, text) = describe(context, &step.action, host);

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::image_defaults;
 use super::secrets::SecretsDir;
+use super::{image_defaults, read_only};
 use crate::client::parallel_map;
 use crate::clock;
 use crate::cluster_file::{ClusterFile, HostEntry};
@@ -31,6 +31,8 @@ pub(crate) const LOCK_TIMEOUT: TimeSpan = TimeSpan::from_secs(10 * 60);
 pub(crate) struct Options {
     /// Whether the run may change hosts. It then waits for other such runs, and excludes them.
     pub(crate) takes_locks: bool,
+    /// Whether the run uses the login for `cluster.read_only_keys`.
+    pub(crate) is_read_only: bool,
     pub(crate) packages: PackageUse,
     pub(crate) absent_hosts: AbsentHosts,
     /// The hosts of the file that are left alone.
@@ -91,6 +93,10 @@ pub(crate) struct Context<'a> {
     pub(crate) absent_members: Vec<Member>,
     /// Why the packages of the file cannot be used. The hosts then keep their version.
     pub(crate) package_error: Option<CommandError>,
+    /// In a read-only run: the hosts that have no such login yet, and are skipped.
+    pub(crate) new_hosts: Vec<String>,
+    /// In a read-only run: the settings with secrets, which the hosts do not show.
+    pub(crate) hidden_keys: Vec<String>,
     session: Arc<Session>,
 }
 
@@ -99,6 +105,7 @@ impl Options {
     pub(crate) fn reading() -> Options {
         Options {
             takes_locks: false,
+            is_read_only: false,
             packages: PackageUse::None,
             absent_hosts: AbsentHosts::None,
             skip: Vec::new(),
@@ -129,9 +136,20 @@ impl Options {
 
 impl<'a> Context<'a> {
     /// Prepares the connections, for a command that handles the failure of each host itself.
-    pub(crate) fn new(file: ClusterFile, options: Options, output: &'a Output) -> Result<Context<'a>, CommandError> {
+    pub(crate) fn new(
+        mut file: ClusterFile,
+        options: Options,
+        output: &'a Output,
+    ) -> Result<Context<'a>, CommandError> {
         let lock_timeout = options.takes_locks.then_some(options.wait.as_duration());
-        let session = Arc::new(Session::new(file.ssh_config.clone(), lock_timeout, options.time_limit)?);
+        let mut session = Session::new(file.ssh_config.clone(), lock_timeout, options.time_limit)?;
+        let mut hidden_keys = Vec::new();
+        if options.is_read_only {
+            session = session.with_read_only_login();
+            hidden_keys = read_only::hide_secrets(&mut file);
+        }
+
+        let session = Arc::new(session);
         let remotes = file
             .hosts
             .iter()
@@ -150,6 +168,8 @@ impl<'a> Context<'a> {
             absent: Vec::new(),
             absent_members: Vec::new(),
             package_error: None,
+            new_hosts: Vec::new(),
+            hidden_keys,
             session,
         })
     }
@@ -194,7 +214,11 @@ impl<'a> Context<'a> {
             }
             Ok((remote.clone(), probe))
         })?;
-        if self.options.packages != PackageUse::None {
+        if self.options.is_read_only {
+            self.new_hosts = read_only::new_hosts(&probes, &self.file)?;
+            self.options.skip.extend_from_slice(&self.new_hosts);
+            probes.retain(|(remote, _)| !self.new_hosts.iter().any(|name| name == remote.name()));
+        } else if self.options.packages != PackageUse::None {
             // In this order, a host that can install both gets the Debian package.
             for format in [Format::Deb, Format::Tarball] {
                 self.borrow_packages(format, &mut probes);
@@ -306,6 +330,14 @@ impl<'a> Context<'a> {
     fn read_packages(&self) -> Result<Vec<Package>, CommandError> {
         match self.options.packages {
             PackageUse::None => Ok(Vec::new()),
+            // The job that deploys may have a package that this one lacks, and a later `provision`.
+            _ if self.options.is_read_only => {
+                let present = self.file.packages.iter().filter(|path| path.exists());
+                let mut packages = CommandError::collect(present.map(|path| Package::read(path)))?;
+                let own = version::release(version::current());
+                packages.retain(|package| !version::is_older(own, version::release(&package.version)));
+                CommandError::collect(packages.into_iter().map(of_own_release))
+            }
             PackageUse::WhereMissing | PackageUse::Install => {
                 let read = |path: &PathBuf| Package::read(path).and_then(of_own_release);
                 CommandError::collect(self.file.packages.iter().map(read))

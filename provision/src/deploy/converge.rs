@@ -5,7 +5,7 @@ use super::observe::{Host, RecoveryRecord, enter_round, find_backups, observe};
 use super::plan::applications::{self, AccessPlan, PHASE as CLIENTS};
 use super::plan::{self, Action, CaIdentity, Intent, Plan};
 use super::requests::Change;
-use super::{confirm, execute, monitoring};
+use super::{confirm, execute, monitoring, read_only};
 use crate::cluster_file::history::History;
 use crate::command::guard::Consent;
 use crate::command::rerun::same_command;
@@ -90,10 +90,18 @@ pub(crate) fn with_next_step(context: &Context<'_>, failure: CommandError) -> Co
 
 pub(crate) fn converge(context: &Context<'_>, run: &mut Run) -> Result<Exit, CommandError> {
     if run.is_preview {
-        let hosts = run.observe(context)?;
+        let mut hosts = run.observe(context)?;
+        let unchecked_steps = read_only::complete(context, &mut hosts);
         let plan = plan_round(context, run, &hosts)?;
         let client_steps = preview_clients(context, &hosts, &plan)?;
-        return confirm::show_plan(context, &hosts, &plan, &client_steps, &run.intent.consents);
+        return confirm::show_plan(
+            context,
+            &hosts,
+            &plan,
+            &client_steps,
+            unchecked_steps,
+            &run.intent.consents,
+        );
     }
 
     let hosts = converge_members(context, run)?;

@@ -11,7 +11,7 @@ use crate::cluster_file::settings::Settings;
 use crate::command::CommandError;
 use crate::config::clients;
 use crate::paths::IMAGE_LAYERS;
-use crate::remote::{Remote, Script};
+use crate::remote::Remote;
 
 /// Reads the defaults, and adds them to the entries of the file and of the connections.
 pub(super) fn apply(context: &mut Context<'_>) -> Result<(), CommandError> {
@@ -44,9 +44,7 @@ pub(super) fn apply(context: &mut Context<'_>) -> Result<(), CommandError> {
 }
 
 fn read(remote: &Remote) -> Result<Settings, CommandError> {
-    let printed = remote.run(&Script::ReadLayers(IMAGE_LAYERS))?;
-    let fields = Vec::from_iter(printed.split('\0'));
-    let mut files = Vec::from_iter(fields.chunks_exact(2).map(|file| (file[0], file[1])));
+    let mut files = remote.read_image_layers()?;
     files.sort_unstable();
 
     let mut defaults = Settings::default();

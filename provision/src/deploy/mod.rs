@@ -21,6 +21,7 @@ mod kubernetes_size;
 mod monitoring;
 pub(crate) mod observe;
 pub(crate) mod plan;
+pub(crate) mod read_only;
 pub(crate) mod requests;
 mod results;
 mod secrets;

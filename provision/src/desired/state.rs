@@ -1,7 +1,7 @@
 //! The complete desired state of a host or directory tree.
 
 use super::jobs::jobs;
-use super::render::{backup, monitoring, os_update, pending, repair, templates};
+use super::render::{backup, monitoring, os_update, pending, read_only_login, repair, templates};
 use crate::command::{ErrorKind, Failure, Hint};
 use crate::config::{Cluster, Spec, TlsMode};
 use crate::desired::DirKind;
@@ -159,6 +159,9 @@ pub(crate) const PENDING_UNIT: &str = "holdfast-pending.service";
 pub(crate) const PENDING_PATH: &str = "holdfast-pending.path";
 /// The service that completes an interrupted reload.
 pub(crate) const RELOAD_UNIT: &str = "holdfast-reload.service";
+/// The socket of the read-only login, and the service that answers on it.
+pub(crate) const READ_ONLY_SOCKET_UNIT: &str = "holdfast-plan.socket";
+pub(crate) const READ_ONLY_UNIT: &str = "holdfast-plan.service";
 /// The host metrics timer.
 pub(crate) const METRICS_TIMER: &str = "holdfast-metrics.timer";
 
@@ -338,6 +341,14 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
     if spec.tls.mode == TlsMode::ClusterCa {
         files.push(unit(PKI_UNIT, templates::pki_service(spec)?));
     }
+    if !spec.read_only_keys.is_empty() {
+        let keys = read_only_login::authorized_keys(&spec.read_only_keys)?;
+        files.extend([
+            file(paths::READ_ONLY_KEYS, keys, PUBLIC, FileRole::Exported),
+            unit(READ_ONLY_SOCKET_UNIT, read_only_login::socket()?),
+            unit(READ_ONLY_UNIT, read_only_login::service()?),
+        ]);
+    }
     Ok(DesiredState {
         protections: crate::config::protection::active(spec),
         data_dir: spec.data_dir.to_string(),
@@ -366,6 +377,9 @@ pub(crate) fn desired_units(spec: &Spec) -> Vec<DesiredUnit> {
     // The signing service can be enabled on every host, because systemd skips it on hosts without the CA's key.
     if spec.tls.mode == TlsMode::ClusterCa {
         units.push(unit(PKI_UNIT, true));
+    }
+    if !spec.read_only_keys.is_empty() {
+        units.push(unit(READ_ONLY_SOCKET_UNIT, true));
     }
     // This one is enabled last, because the plan takes it as the sign that all others have been enabled.
     units.push(unit(PENDING_PATH, true));

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::read_only::Query;
 use super::request::{Envelope, Failure, Outcome, Request, Settings, SettingsUse};
 use super::ssh::{Call, Input};
 use super::{LONG_LIMIT, Progress, Remote, lock};
@@ -17,7 +18,7 @@ impl Remote {
     /// Fails unless the host has the `provision` of this release, or gets it with the run's package.
     pub(crate) fn require_own_release(&self) -> Result<(), CommandError> {
         let machine = self.machine();
-        let Some(other) = machine.other_release().filter(|_| !machine.needs_install) else {
+        let Some(other) = machine.other_release().filter(|_| self.staged_package().is_none()) else {
             return Ok(());
         };
 
@@ -97,16 +98,19 @@ impl Remote {
         let envelope = Envelope {
             command_line: rerun::same_command().words().to_vec(),
             settings,
-            request,
+            request: serde_json::to_value(request).map_err(CommandError::caused_by)?,
         };
-        let input = serde_json::to_string(&envelope).map_err(CommandError::caused_by)?;
+        let release = version::release(version::current());
+        if self.is_read_only() {
+            return self.ask(&Query::Request {
+                release: release.to_owned(),
+                name: R::NAME.to_owned(),
+                envelope,
+            });
+        }
 
-        let words = [
-            &self.program(),
-            "request",
-            version::release(version::current()),
-            R::NAME,
-        ];
+        let input = serde_json::to_string(&envelope).map_err(CommandError::caused_by)?;
+        let words = [&self.program(), "request", release, R::NAME];
         let call = Call::program(words).with_input(Input::Text(&input));
         let reply = self.call(call, LONG_LIMIT, &mut |line, is_stderr| {
             if is_stderr {

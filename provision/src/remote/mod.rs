@@ -3,11 +3,14 @@
 //! - a [`request`] to a `provision` of this release, which is the installed one or that of a staged [`package`];
 //! - a [`script`], which needs no `provision`, and so can probe a host and install the package;
 //! - a [`public`] command, whose output is only shown.
+//!
+//! With the [`read_only`] login, it runs neither scripts nor public commands.
 
 mod exchange;
 mod package;
 mod probe;
 pub(crate) mod public;
+pub(crate) mod read_only;
 pub(crate) mod request;
 mod script;
 mod ssh;
@@ -15,8 +18,8 @@ mod ssh;
 pub(crate) use package::{Format, Package};
 use probe::Machine;
 pub(crate) use probe::Presence;
-pub(crate) use script::{Readers, Script};
-pub(crate) use ssh::{HeldSession, Input, Reply};
+pub(crate) use script::{PROBE, Readers, Script};
+pub(crate) use ssh::{HeldSession, Input, MARKER, Reply};
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -26,6 +29,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::read_only::Query;
 use self::ssh::{Call, ControlDir, Ssh, SshError};
 use crate::backup::hash_file;
 use crate::clock;
@@ -34,6 +38,7 @@ use crate::command::{CommandError, Hint, ShellCommand, shell_command};
 use crate::exit_code::Exit;
 use crate::host::records::state::Sha256Hex;
 use crate::host::records::state_file;
+use crate::paths::IMAGE_LAYERS;
 
 /// The time limit for a script that does little work, or installs the package.
 pub(crate) const SHORT_LIMIT: Duration = Duration::from_secs(20 * 60);
@@ -57,6 +62,7 @@ pub(crate) struct Session {
     time_limit: Duration,
     /// Packages are unpacked here, so that their `provision` can check a host before anything is installed.
     staging_dir: String,
+    is_read_only: bool,
 }
 
 impl Session {
@@ -77,11 +83,19 @@ impl Session {
                 Some(_) => STAGING_DIR.to_owned(),
                 None => format!("{STAGING_DIR}.{}", clock::unix_time().as_nanos()),
             },
+            is_read_only: false,
         })
+    }
+
+    pub(crate) fn with_read_only_login(self) -> Session {
+        Session {
+            is_read_only: true,
+            ..self
+        }
     }
 }
 
-/// A host on which commands run as root.
+/// A host on which commands run as root, or that answers the read-only login.
 #[derive(Debug)]
 pub(crate) struct Remote {
     pub(crate) entry: HostEntry,
@@ -96,8 +110,12 @@ pub(crate) struct Remote {
 impl Remote {
     /// Prepares the connection; the first request opens it.
     pub(crate) fn new(entry: HostEntry, session: &Arc<Session>) -> Remote {
+        let mut ssh = session.control.ssh(&entry.ssh);
+        if session.is_read_only {
+            ssh = ssh.with_read_only_login();
+        }
         Remote {
-            ssh: session.control.ssh(&entry.ssh),
+            ssh,
             entry,
             session: session.clone(),
             machine: Mutex::default(),
@@ -121,9 +139,14 @@ impl Remote {
     /// Logs in, and verifies that `provision` can run as root.
     pub(crate) fn probe(&self, packages: &[Package]) -> Result<(), CommandError> {
         let limit = SHORT_LIMIT.min(self.session.time_limit);
-        let reply = self.ssh.run(&Call::script(script::PROBE, []), limit, &mut |_, _| {});
+        let facts = if self.is_read_only() {
+            self.ask_within(&Query::Probe, limit)
+        } else {
+            let reply = self.ssh.run(&Call::script(PROBE, []), limit, &mut |_, _| {});
+            reply.map(|reply| reply.stdout)
+        };
         let mut machine = lock(&self.machine);
-        let (presence, error) = match reply.map(|reply| Machine::parse(&reply.stdout, &self.entry.ssh, packages)) {
+        let (presence, error) = match facts.map(|facts| Machine::parse(&facts, &self.entry.ssh, packages)) {
             Ok(Ok(found)) => {
                 *machine = found;
                 if machine.presence == Presence::Usable {
@@ -194,10 +217,13 @@ impl Remote {
         self.ssh.disconnect();
     }
 
-    /// The directory of the unpacked package, while that is not installed.
+    /// The directory of the unpacked package, while that is not installed. The read-only login cannot unpack any.
     pub(crate) fn staged_package(&self) -> Option<String> {
         let machine = self.machine();
-        let package = machine.package.filter(|_| machine.needs_install)?;
+        if !machine.needs_install || self.is_read_only() {
+            return None;
+        }
+        let package = machine.package?;
         Some(format!(
             "{}/{}",
             self.session.staging_dir,
@@ -264,10 +290,29 @@ impl Remote {
         self.run(&script).map(drop)
     }
 
+    /// The text of a file, if it exists.
+    pub(crate) fn read_text(&self, path: &str) -> Result<Option<String>, CommandError> {
+        if self.is_read_only() {
+            return self.ask(&Query::File(path.to_owned()));
+        }
+        let output = self.run(&Script::ReadIfPresent(path))?;
+        Ok(output.strip_prefix('\n').map(str::to_owned))
+    }
+
+    /// The path and the text of each file with settings of the host's image.
+    pub(crate) fn read_image_layers(&self) -> Result<Vec<(String, String)>, CommandError> {
+        if self.is_read_only() {
+            return self.ask(&Query::ImageLayers);
+        }
+        let printed = self.run(&Script::ReadLayers(IMAGE_LAYERS))?;
+        let fields = Vec::from_iter(printed.split('\0'));
+        let files = fields.chunks_exact(2);
+        Ok(files.map(|file| (file[0].to_owned(), file[1].to_owned())).collect())
+    }
+
     /// Reads one of the records that `deploy` keeps on a host.
     pub(crate) fn read_record<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, CommandError> {
-        let output = self.run(&Script::ReadIfPresent(path))?;
-        let Some(text) = output.strip_prefix('\n') else {
+        let Some(text) = self.read_text(path)? else {
             return Ok(None);
         };
         let on_host = |error| CommandError::from(error).context(self.name()).with_progress_note();
@@ -338,6 +383,10 @@ impl Remote {
         limit: Duration,
         on_line: &mut dyn FnMut(&str, bool),
     ) -> Result<Reply, CommandError> {
+        if self.is_read_only() {
+            return Err(self.error(Exit::RefusedForSafety, "this step needs a login that is not read-only"));
+        }
+
         let mut limit = limit.min(self.session.time_limit);
         if let Some(timeout) = self.session.lock_timeout {
             call.scripts.insert(0, script::LOCK_STEP);

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::read_only::Query;
 use super::ssh::Call;
 use super::{INSTALLED_PROVISION, LONG_LIMIT, Progress, Remote, Reply, Session};
 use crate::client::parallel_map;
@@ -24,6 +25,14 @@ impl Remote {
     pub(crate) fn run_public(&self, arguments: &[&str], on_line: Progress<'_>) -> Result<Reply, CommandError> {
         let call = Call::program([INSTALLED_PROVISION]).with_arguments(arguments);
         self.call(call, LONG_LIMIT, &mut |line, _| on_line(line))
+    }
+
+    /// Runs `provision status`.
+    pub(crate) fn status(&self, is_json: bool) -> Result<Reply, CommandError> {
+        if self.is_read_only() {
+            return self.ask(&Query::Status { is_json });
+        }
+        self.run_public(if is_json { &["status", "--json"] } else { &["status"] }, &|_| {})
     }
 }
 

@@ -23,6 +23,11 @@ pub(crate) trait Request: Declared + Serialize + DeserializeOwned {
     fn serve(self, global: &GlobalArguments, output: &Output) -> Result<Self::Response, CommandError>;
 }
 
+/// A request that the read-only login may send. It changes nothing, whatever its content.
+pub(crate) trait ReadOnly: Request {
+    fn without_secrets(response: Self::Response) -> Self::Response;
+}
+
 /// Only [`requests!`] implements this trait, so a host has a handler for every request that can be sent.
 pub(crate) trait Declared {
     const NAME: &'static str;
@@ -53,6 +58,16 @@ impl Handler {
             serve: |request, global, output| {
                 let request = R::deserialize(request).map_err(CommandError::caused_by)?;
                 Ok(json!(request.serve(global, output)?))
+            },
+        }
+    }
+
+    pub(crate) const fn read_only<R: ReadOnly>() -> Handler {
+        Handler {
+            name: R::NAME,
+            serve: |request, global, output| {
+                let request = R::deserialize(request).map_err(CommandError::caused_by)?;
+                Ok(json!(R::without_secrets(request.serve(global, output)?)))
             },
         }
     }
@@ -99,6 +114,16 @@ pub(crate) struct Failure {
     pub(crate) kind: ErrorKind,
     pub(crate) cause: String,
     pub(crate) hints: Vec<Hint>,
+}
+
+impl Failure {
+    pub(crate) fn of(error: &CommandError) -> Failure {
+        Failure {
+            kind: error.kind(),
+            cause: error.cause().to_string(),
+            hints: error.hints().to_vec(),
+        }
+    }
 }
 
 /// For a handler that has run a command: fails unless that has ended with success or with `accepted`.

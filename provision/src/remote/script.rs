@@ -15,7 +15,7 @@ macro_rules! with_tarball_record {
     };
 }
 
-pub(super) const PROBE: &str = with_tarball_record!("scripts/probe.sh");
+pub(crate) const PROBE: &str = with_tarball_record!("scripts/probe.sh");
 pub(super) const LOCK_STEP: &str = include_str!("scripts/lock-step.sh");
 pub(super) const LOCK_RUN: &str = include_str!("scripts/lock-run.sh");
 pub(super) const REPACK: &str = include_str!("scripts/repack.sh");

@@ -16,15 +16,17 @@ use std::time::Duration;
 
 use provision_base::package_manager::PackageManager;
 use provision_base::text::shell_quote;
+use serde::{Deserialize, Serialize};
 
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Hint, ShellCommand, shell_command};
+use crate::paths::READ_ONLY_ACCOUNT;
 
 /// The exit code of `ssh` for its own errors.
 const SSH_FAILED: i32 = 255;
 const PRELUDE: &str = include_str!("scripts/prelude.sh");
 /// The line of [`PRELUDE`] after which the output of a script begins.
-const MARKER: &str = "provision-output-begins";
+pub(crate) const MARKER: &str = "provision-output-begins";
 /// The limit for each output stream. The largest output, a report, has less than 1 MiB.
 const OUTPUT_BYTES_MAX: u64 = 64 << 20;
 /// How many lines may wait for the thread that collects them.
@@ -107,6 +109,8 @@ pub(super) struct ControlDir {
 #[derive(Debug)]
 pub(super) struct Ssh {
     destination: String,
+    /// Whether the read-only login takes the place of the destination's user.
+    is_read_only: bool,
     config: Option<PathBuf>,
     socket: PathBuf,
 }
@@ -207,7 +211,7 @@ impl SshError {
 }
 
 /// The result of a script that ran.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Reply {
     pub(crate) code: i32,
     pub(crate) stdout: String,
@@ -236,6 +240,7 @@ impl ControlDir {
         let number = self.sockets.fetch_add(1, Ordering::Relaxed);
         Ssh {
             destination: destination.to_owned(),
+            is_read_only: false,
             config: self.config.clone(),
             socket: self.path.join(number.to_string()),
         }
@@ -256,6 +261,11 @@ impl Drop for Ssh {
 }
 
 impl Ssh {
+    pub(super) fn with_read_only_login(mut self) -> Ssh {
+        self.is_read_only = true;
+        self
+    }
+
     fn command(&self, options: &[&str]) -> Command {
         let mut command = Command::new("ssh");
         if let Some(config) = &self.config {
@@ -264,6 +274,9 @@ impl Ssh {
         // The first value of an option counts.
         let fixed = OPTIONS.iter().chain(known_newer_options());
         command.args(options).args(fixed.flat_map(|option| ["-o", *option]));
+        if self.is_read_only {
+            command.args(["-l", READ_ONLY_ACCOUNT]);
+        }
         command.arg("-S").arg(&self.socket);
         command.arg("--").arg(&self.destination);
         command
@@ -461,6 +474,14 @@ impl Ssh {
             )
         } else if stderr.contains("Host key verification failed") {
             failed("its host key is unknown", "log in once and verify the fingerprint")
+        } else if stderr.contains("Permission denied") && self.is_read_only {
+            CommandError::failed(format!("the read-only login was refused ({last})"))
+                .hint(Hint::text(
+                    "add your public key to cluster.read_only_keys, and deploy that with a login that has sudo",
+                ))
+                .hint(Hint::text(format!(
+                    "if sshd has AllowUsers or AllowGroups, add {READ_ONLY_ACCOUNT} there"
+                )))
         } else if stderr.contains("Permission denied") {
             failed(
                 &format!("the login was refused ({last})"),

@@ -125,6 +125,9 @@ pub const ADOPTION_FILE: &str = "/var/lib/provision/adoption.json";
 pub const ADOPTED_FILE: &str = "/var/lib/provision/adopted.json";
 
 /// The service user and its group.
+pub const READ_ONLY_ACCOUNT: &str = "holdfast-plan";
+pub const READ_ONLY_KEYS: &str = "/etc/holdfast-plan/.ssh/authorized_keys";
+pub const READ_ONLY_SOCKET: &str = "/run/holdfast-plan.sock";
 pub const SERVICE_ACCOUNT: &str = "holdfast";
 /// The configuration from which the image was baked, by which later edits are recognised.
 pub const BAKED_CONFIG: &str = "/usr/lib/holdfast/baked.toml";

@@ -4,14 +4,13 @@ use std::io::Read;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::cluster_file::is_key_text;
 use crate::command::{CommandError, Hint};
-use crate::config::{Host, TimeSpan};
+use crate::config::{Host, SshPublicKey, TimeSpan};
 
 const LIFETIME_DEFAULT: TimeSpan = TimeSpan::from_hours(24);
 /// No host boots faster.
@@ -121,29 +120,12 @@ fn public_keys(entry: &str, number: usize, base: &Path) -> Result<Vec<String>, C
         .map(|line| line.trim().replace('\t', " "))
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
         .collect();
-    if keys.is_empty() || !keys.iter().all(|key| is_public_key(key)) {
+    if keys.is_empty() || !keys.iter().all(|key| SshPublicKey::try_from(key.clone()).is_ok()) {
         return Err(CommandError::bad_configuration(format!(
             "{what} is not an OpenSSH public key; each line must look like: ssh-ed25519 AAAA... comment"
         )));
     }
     Ok(keys)
-}
-
-/// Whether `line` is `TYPE BASE64 [COMMENT]`, where the data is a sequence of strings that starts with the type
-/// (RFC 4253, section 6.6). This also detects a key that was cut off.
-fn is_public_key(line: &str) -> bool {
-    let mut words = line.split_whitespace();
-    let (Some(kind), Some(Ok(data))) = (words.next(), words.next().map(|it| BASE64_STANDARD.decode(it))) else {
-        return false;
-    };
-    let (mut fields, mut rest) = (Vec::new(), data.as_slice());
-    while let Some((length, tail)) = rest.split_first_chunk::<4>()
-        && let Some((field, tail)) = tail.split_at_checked(u32::from_be_bytes(*length) as usize)
-    {
-        fields.push(field);
-        rest = tail;
-    }
-    rest.is_empty() && fields.len() > 1 && fields[0] == kind.as_bytes() && !line.contains(char::is_control)
 }
 
 fn network_config(raw: &RawSettings, address: &Host) -> Result<Option<Value>, CommandError> {

@@ -26,6 +26,9 @@ pub(crate) struct DeployArguments {
     /// Print the plan and change nothing
     #[arg(long, visible_alias = "dry-run")]
     plan: bool,
+    /// With --plan: log in with one of cluster.read_only_keys, which needs no sudo
+    #[arg(long, requires = "plan", conflicts_with_all = ["restore", "adopt", "downgrade"])]
+    read_only: bool,
     /// Remove this member, which is no longer in the file; can be repeated
     #[arg(long, value_name = "NAME")]
     remove: Vec<String>,
@@ -98,6 +101,7 @@ impl DeployArguments {
         Options {
             // The plan of a restore fetches and verifies the data on the hosts.
             takes_locks: !self.plan || self.restore.is_some(),
+            is_read_only: self.read_only,
             packages: PackageUse::Install,
             absent_hosts: if self.restore.is_some() {
                 AbsentHosts::Bare

@@ -13,7 +13,7 @@ use crate::client::parallel_map;
 use crate::cluster_file::ClusterFile;
 use crate::cluster_file::history::{self, History};
 use crate::command::{CommandError, shell_command};
-use crate::deploy::context::{Context, member_without_report};
+use crate::deploy::context::{Context, Options, member_without_report};
 use crate::deploy::observe::inspect;
 use crate::deploy::results::ClusterStatusResult;
 use crate::deploy::situation;
@@ -22,20 +22,24 @@ use crate::exit_code::Exit;
 use crate::output::{ErrorEvent, Output, StepEvent};
 use crate::remote::public::{HostReply, PHASE, WAITING_FOR_ALL};
 use crate::remote::{Remote, Reply};
+use crate::status::commands::status::StatusArguments;
 use crate::status::render::cluster;
 
 /// How long a host may take to report. Its slowest request, the listing of the archive, gives up after a minute.
 const HOST_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub(crate) fn run(path: &Path, shows_all_rows: bool, output: &Output) -> Result<Exit, CommandError> {
-    let context = Context::new(ClusterFile::read(path)?, reading_within(HOST_TIMEOUT), output)?;
+pub(crate) fn run(path: &Path, arguments: &StatusArguments, output: &Output) -> Result<Exit, CommandError> {
+    let options = Options {
+        is_read_only: arguments.read_only,
+        ..reading_within(HOST_TIMEOUT)
+    };
+    let context = Context::new(ClusterFile::read(path)?, options, output)?;
     let bar = output.bar(PHASE);
     bar.message(WAITING_FOR_ALL);
     let reports = parallel_map(&context.remotes, |host| {
-        let reply = host.probe(&[]).and_then(|()| {
-            let is_json = output.is_json() || host.machine().other_release().is_none();
-            host.run_public(if is_json { &["status", "--json"] } else { &["status"] }, &|_| {})
-        });
+        let reply = host
+            .probe(&[])
+            .and_then(|()| host.status(output.is_json() || host.machine().other_release().is_none()));
         let member = reply
             .clone()
             .and_then(|reply| member(host, &reply))
@@ -69,7 +73,7 @@ pub(crate) fn run(path: &Path, shows_all_rows: bool, output: &Output) -> Result<
             output.line("");
             show_heading(&format!("{name}, as its release {release} reports it"), output);
             output.line(format!("{}{}", reply.stdout, reply.stderr).trim_end());
-        } else if shows_all_rows {
+        } else if arguments.all {
             show_heading(name, output);
             for row in reply.stdout.lines().flat_map(serde_json::from_str::<StepEvent>) {
                 output.log(row.status, &row.phase, &row.detail, json!({}));

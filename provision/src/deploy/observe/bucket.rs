@@ -34,6 +34,10 @@ pub(crate) fn find_backups(host: &Remote, origin: Option<StoragePrefix>) -> Resu
     let Some(bucket) = &host.entry.spec.backup.remote else {
         return Ok(Backups::None);
     };
+    if host.is_read_only() {
+        return Ok(Backups::Unknown("a read-only login cannot list it".to_owned()));
+    }
+
     // The host may have neither its configuration nor its credentials yet.
     let keys = format!("/run/provision/deploy-bucket-{}.keys", clock::unix_time().as_nanos());
     let mut settings = host.entry.settings.clone();

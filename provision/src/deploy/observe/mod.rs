@@ -164,11 +164,13 @@ fn observe_host(remote: &Arc<Remote>, progress: Progress<'_>) -> Result<Host, Co
     }
 
     // The first script waits for the commands of an earlier run, which may install the package.
-    remote.run_with_progress(&Script::Nothing, progress)?;
-    if remote.machine().needs_install {
-        remote.refresh()?;
+    if !remote.is_read_only() {
+        remote.run_with_progress(&Script::Nothing, progress)?;
+        if remote.machine().needs_install {
+            remote.refresh()?;
+        }
+        remote.stage_package(progress)?;
     }
-    remote.stage_package(progress)?;
 
     remote.use_settings(entry.config_text());
     let state = inspect(remote, progress)?;

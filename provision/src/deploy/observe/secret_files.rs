@@ -29,6 +29,7 @@ pub(super) fn find_on_other_hosts(hosts: &mut [Host]) -> Result<(), CommandError
 
     for host in hosts
         .iter_mut()
+        .filter(|host| !host.remote.is_read_only())
         .filter(|host| !host.state.has_data || !host.secrets.unavailable.is_empty())
     {
         let entry = &host.remote.entry;
@@ -68,6 +69,10 @@ fn unavailable(remote: &Remote, error: &CommandError) -> CommandError {
 
 pub(super) fn compare(remote: &Remote) -> Result<SecretFiles, CommandError> {
     let mut files = SecretFiles::default();
+    if remote.is_read_only() {
+        return Ok(files);
+    }
+
     for file in &remote.entry.secret_files {
         let present = remote.run(&Script::HashFile(&file.destination()))?;
         if remote.entry.keeps_settings && !present.is_empty() {

@@ -12,6 +12,7 @@ use crate::client::{MemberAddress, MemberClient, MemberError};
 use crate::command::{CommandError, Failure};
 use crate::config::{self, Spec, Stage, TlsMode};
 use crate::deploy::observe::{ConfigFile, HostState, OtherEtcd, SeenClient};
+use crate::deploy::read_only::publish;
 use crate::diagnosis::{Condition, Observation, Observer, Scope};
 use crate::host::facts::recorded_state;
 use crate::host::network::addresses::own_addresses;
@@ -21,7 +22,7 @@ use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
 use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::output::Output;
 use crate::pki::{self, PkiInventory, TrustedCas};
-use crate::remote::request::Request;
+use crate::remote::request::{ReadOnly, Request};
 use crate::setup::observe::server_check;
 use crate::survey::Survey;
 use crate::{clock, paths};
@@ -38,6 +39,20 @@ impl Request for Inspect {
 
     fn serve(self, global: &GlobalArguments, output: &Output) -> Result<HostState, CommandError> {
         state(global, output)
+    }
+}
+
+impl ReadOnly for Inspect {
+    fn without_secrets(mut state: HostState) -> HostState {
+        let texts = state.config_files.iter_mut().map(|file| &mut file.text);
+        for text in texts.chain(&mut state.etcd_config) {
+            *text = publish::configuration(text);
+        }
+
+        // These quote the flags of an etcd, and matter only to an adoption.
+        state.other_etcd = None;
+        state.adoption_notes.clear();
+        state
     }
 }
 
@@ -170,7 +185,7 @@ fn query_access(spec: &Spec, state: &mut HostState) -> Result<AccessState, Membe
 }
 
 /// The files of the configuration, in the order in which they are merged.
-fn config_files() -> Result<Vec<ConfigFile>, CommandError> {
+pub(crate) fn config_files() -> Result<Vec<ConfigFile>, CommandError> {
     let in_dir = |dir| {
         let mut files: Vec<String> = std::fs::read_dir(dir)
             .into_iter()

@@ -4,7 +4,7 @@ mod change;
 mod inspect;
 
 pub(crate) use change::Change;
-pub(crate) use inspect::Inspect;
+pub(crate) use inspect::{Inspect, config_files};
 
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +26,7 @@ use crate::pki::CertificateSpec;
 use crate::pki::commands::issue::{self, Signed};
 use crate::pki::commands::rotate::RotateArguments;
 use crate::pki::commands::{self as pki, PkiCommand};
-use crate::remote::request::{Request, SettingsUse, requests, require_exit, result_of};
+use crate::remote::request::{Handler, ReadOnly, Request, SettingsUse, requests, require_exit, result_of};
 use crate::setup::commands::plan::{self, PlanArguments};
 use crate::setup::results::HostPlan;
 use crate::setup::warning::PlanWarning;
@@ -44,6 +44,8 @@ requests![
     ListBucket,
     UpdateOs,
 ];
+
+pub(crate) const READ_ONLY_HANDLERS: &[Handler] = &[Handler::read_only::<Inspect>(), Handler::read_only::<Plan>()];
 
 fn spec(global: &GlobalArguments) -> Result<Spec, CommandError> {
     Ok(configuration(global, WhenMissing::Refuse)?.spec)
@@ -63,6 +65,13 @@ impl Request for Plan {
     fn serve(self, global: &GlobalArguments, output: &Output) -> Result<Self::Response, CommandError> {
         let exit = plan::run(global, &PlanArguments::default(), output)?;
         Ok((result_of(exit, Exit::ChangesPending, output)?, output.recorded()))
+    }
+}
+
+impl ReadOnly for Plan {
+    /// It names files and settings, but does not have their content.
+    fn without_secrets(response: Self::Response) -> Self::Response {
+        response
     }
 }
 

@@ -13,6 +13,7 @@ pub(super) mod pending;
 pub(crate) mod quote;
 #[cfg(test)]
 mod quoting_tests;
+pub(super) mod read_only_login;
 pub(super) mod repair;
 pub(super) mod templates;
 

@@ -13,7 +13,7 @@ use crate::client::contact::own_peer;
 use crate::command::Failure;
 use crate::config::{AbsolutePath, ByteSize, ClientEntry, Cluster, Spec, TlsMode, shared_ca_risk};
 use crate::desired::space::{DiskUsage, FileSystem};
-use crate::desired::state::{PENDING_PATH, desired_units};
+use crate::desired::state::{PENDING_PATH, READ_ONLY_SOCKET_UNIT, desired_units};
 use crate::desired::{ARCHIVE_UNIT, PKI_UNIT};
 use crate::diagnosis::BackupAge;
 use crate::diagnosis::evidence::DeniedPath;
@@ -136,7 +136,7 @@ pub(super) fn first_boot() -> Option<FirstBoot> {
 
 pub(super) fn units(spec: &Spec) -> Observed<Vec<Unit>> {
     let mut desired = desired_units(spec);
-    desired.retain(|unit| unit.name != PENDING_PATH);
+    desired.retain(|unit| ![PENDING_PATH, READ_ONLY_SOCKET_UNIT].contains(&unit.name));
     let job_of = |name: &str| Some(format!("{}.service", name.strip_suffix(".timer")?));
     let mut names: Vec<String> = desired.iter().map(|unit| unit.name.to_owned()).collect();
     names.extend(desired.iter().filter_map(|unit| job_of(unit.name)));

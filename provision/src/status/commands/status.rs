@@ -42,6 +42,9 @@ pub(crate) struct StatusArguments {
     /// With --cluster: print every row of every host
     #[arg(long, requires = "cluster")]
     pub(crate) all: bool,
+    /// With --cluster: log in with one of cluster.read_only_keys, which needs no sudo
+    #[arg(long, requires = "cluster")]
+    pub(crate) read_only: bool,
     /// Show pending changes in the description of the server's unit; used by a unit
     #[arg(long, conflicts_with_all = ["watch", "cluster"], hide = true)]
     describe_unit: bool,
