@@ -44,6 +44,8 @@ pub(crate) struct Options {
     pub(crate) upgrade: UpgradeOptions,
     /// Whether the operator has confirmed that no other tool controls the etcd that is adopted.
     pub(crate) is_unmanaged: bool,
+    /// Whether this machine gets certificates for itself and the applications, and may get the CA's key.
+    pub(crate) keeps_credentials: bool,
 }
 
 /// What a run does with `deploy.packages`.
@@ -117,6 +119,7 @@ impl Options {
                 may_repeat: false,
             },
             is_unmanaged: false,
+            keeps_credentials: true,
         }
     }
 

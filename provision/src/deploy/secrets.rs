@@ -65,6 +65,11 @@ impl SecretsDir {
         self.write(CLUSTER_ID, &format!("{id}\n"))
     }
 
+    /// Whether this machine has ever had a certificate. A run without credentials writes only the variables.
+    pub(crate) fn has_client(&self) -> bool {
+        CLIENT_FILES.iter().any(|name| self.0.join(name).exists())
+    }
+
     /// Whether the client's certificate is from `ca`, and is not due.
     pub(crate) fn has_current_client(&self, ca: &str, renew_at: f64) -> bool {
         let texts = CLIENT_FILES.map(|name| self.read(name).ok().flatten());

@@ -3,8 +3,6 @@
 //! `deploy` copies it over ssh, and the members get it from each other (see [`super::sharing`]). Both use
 //! [`CaStage::succeeds`] to find the newer of two copies, and [`SharedAuthority::changes`] to install it.
 
-use std::path::Path;
-
 use serde::{Deserialize, Serialize};
 
 use super::rotation::ROTATION_FILES;
@@ -36,6 +34,7 @@ pub(crate) struct SharedAuthority {
 /// One step of an installation. The names are those of files in `authority/`.
 pub(crate) enum AuthorityChange {
     Write(&'static str, String),
+    WriteKey(&'static str, String),
     Remove(Vec<&'static str>),
     /// Replace the trusted CAs.
     Trust(String),
@@ -75,40 +74,47 @@ impl CaStage {
 }
 
 impl SharedAuthority {
-    pub(super) fn read(dir: &CertDir) -> Result<SharedAuthority, CommandError> {
-        SharedAuthority::read_with(dir, |path| Ok(cert_dir::read(path)?))
-    }
-
-    /// `read` returns the text of a file of the host that has `dir`, if the file exists.
-    pub(crate) fn read_with(
-        dir: &CertDir,
-        read: impl Fn(&Path) -> Result<Option<String>, CommandError>,
-    ) -> Result<SharedAuthority, CommandError> {
+    pub(crate) fn read(dir: &CertDir) -> Result<SharedAuthority, CommandError> {
         let read_ca = |name: &str| -> Result<Option<String>, CommandError> {
             let path = dir.authority_path(&format!("{name}.key"));
-            let Some(key) = read(&path)? else {
+            let Some(key) = cert_dir::read(&path)? else {
                 return Ok(None);
             };
             let ca = match CertificateAuthority::read(None, &key) {
                 Ok(ca) => Ok(ca),
-                Err(_) => CertificateAuthority::read(read(&path.with_extension("crt"))?.as_deref(), &key),
+                Err(_) => CertificateAuthority::read(cert_dir::read(&path.with_extension("crt"))?.as_deref(), &key),
             };
             Ok(Some(ca.map_err(|why| PkiError::file(path, why))?.key_pem()))
         };
 
         let path = dir.authority_path("rotation.json");
-        let rotation = read(&path)?.map(|text| state_file::parse::<Rotation>(&path, text.as_bytes()));
+        let rotation = cert_dir::read(&path)?.map(|text| state_file::parse::<Rotation>(&path, text.as_bytes()));
         let rotation = rotation.transpose()?.and_then(Rotation::for_followers);
         let (next, old) = match rotation {
             Some(_) => (read_ca("next")?, read_ca("old")?),
             None => (None, None),
         };
         Ok(SharedAuthority {
-            bundle: read(&dir.bundle_path())?.ok_or_else(|| PkiError::file(dir.bundle_path(), "it is missing"))?,
+            bundle: cert_dir::read(&dir.bundle_path())?
+                .ok_or_else(|| PkiError::file(dir.bundle_path(), "it is missing"))?,
             ca: read_ca("ca")?.ok_or_else(|| PkiError::NoAuthority(dir.authority_path("ca.key")))?,
             next,
             old,
             rotation,
+        })
+    }
+
+    /// Replaces each private key, such as with its ciphertext.
+    pub(crate) fn map_keys(
+        self,
+        map: impl Fn(&str) -> Result<String, CommandError>,
+    ) -> Result<SharedAuthority, CommandError> {
+        Ok(SharedAuthority {
+            ca: map(&self.ca)?,
+            next: self.next.as_deref().map(&map).transpose()?,
+            old: self.old.as_deref().map(&map).transpose()?,
+            bundle: self.bundle,
+            rotation: self.rotation,
         })
     }
 
@@ -142,11 +148,11 @@ impl SharedAuthority {
             changes.push(AuthorityChange::Remove(admissions.collect()));
         }
         for (name, key) in [("next.key", &self.next), ("old.key", &self.old)] {
-            changes.extend(key.clone().map(|key| AuthorityChange::Write(name, key)));
+            changes.extend(key.clone().map(|key| AuthorityChange::WriteKey(name, key)));
         }
         changes.extend([
             AuthorityChange::Trust(self.bundle.clone()),
-            AuthorityChange::Write("ca.key", self.ca.clone()),
+            AuthorityChange::WriteKey("ca.key", self.ca.clone()),
             AuthorityChange::Issue { new_keys },
         ]);
 
@@ -166,7 +172,9 @@ impl SharedAuthority {
         dir.create(true)?;
         for change in self.changes(Rotation::read(dir)?.as_ref()) {
             match change {
-                AuthorityChange::Write(name, text) => dir.write_secret(name, text.as_bytes())?,
+                AuthorityChange::Write(name, text) | AuthorityChange::WriteKey(name, text) => {
+                    dir.write_secret(name, text.as_bytes())?;
+                }
                 AuthorityChange::Remove(names) => remove(dir, &names)?,
                 AuthorityChange::Trust(bundle) => dir.write_bundle(&bundle)?,
                 AuthorityChange::Issue { new_keys: false } => {}

@@ -39,7 +39,7 @@ journey_creates_cluster() {
     record 4 "provision deploy cluster.toml --plan"
     record 0 "provision deploy cluster.toml"
     record 0 "provision deploy cluster.toml"
-    record 0 "provision pki issue --cluster cluster.toml --out issued --role client"
+    record 0 "provision pki issue --cluster cluster.toml --out issued --role client --common-name root"
     matches_snapshot create
 }
 

@@ -30,7 +30,8 @@ obstacles_to_the_package_are_named() {
 }
 
 client_certificate_is_issued_without_a_login() {
-    local issue="provision pki issue --cluster cluster.toml --out issued --role client --validity 30d"
+    local issue="provision pki issue --cluster cluster.toml --out issued --role client --common-name root --validity 30d"
+    operate 3 "requires the name of the client's user" "${issue/--common-name root/}"
     operate 0 "client is valid until" "$issue"
     operate 0 world "holdfast get hello --endpoints https://$NETWORK.2:2379 --command-timeout=${STATE_SECONDS}s \
         --dial-timeout=${STATE_SECONDS}s --cacert issued/ca.crt --cert issued/client.crt --key issued/client.key"
@@ -50,7 +51,7 @@ mistakes_do_not_hurt_the_cluster() {
     operate 0 "is healthy" "provision deploy cluster.toml --allow undo:2"
     operate 8 "--accept-cluster" "sed 's/^token = .*/token = \"staging\"/' cluster.toml >staging.toml && provision deploy staging.toml"
     operate 8 "this file is for staging" "provision teardown staging.toml --confirm staging"
-    operate 8 "this file is for staging" "provision pki issue --cluster staging.toml --out staging --role client"
+    operate 8 "this file is for staging" "provision pki issue --cluster staging.toml --out staging --role client --common-name root"
     cp "$HOME_DIR/cluster.toml" "$WORK/before-rename.toml"
     edit 's/^token = .*/token = "renamed"/'
     operate 8 "the file renames the cluster" "provision deploy cluster.toml"

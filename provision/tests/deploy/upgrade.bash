@@ -62,7 +62,7 @@ expect_changes_are_refused() {
     before=$(settings_and_servers)
     for command in "deploy cluster.toml" "deploy cluster.toml --restore latest --confirm $CLUSTER_NAME" \
         "recover --cluster cluster.toml --confirm $CLUSTER_NAME" "teardown cluster.toml --confirm $CLUSTER_NAME" \
-        "pki rotate-ca --cluster cluster.toml" "pki issue --cluster cluster.toml --out new --role client" \
+        "pki rotate-ca --cluster cluster.toml" "pki issue --cluster cluster.toml --out new --role client --common-name root" \
         "update-os --cluster cluster.toml" "${@:3}"; do
         operate "$1" "$2" "provision $command"
     done

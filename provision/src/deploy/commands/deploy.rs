@@ -68,6 +68,9 @@ pub(crate) struct DeployArguments {
     /// Overwrite settings and files that were changed on a host; a copy is kept as NAME.orig-TIME
     #[arg(long)]
     overwrite_drift: bool,
+    /// Issue no certificates for this machine or the applications, and do not copy the CA's key; for a CI job
+    #[arg(long)]
+    no_credentials: bool,
     /// Install a package that is older than the running version
     #[arg(long)]
     downgrade: bool,
@@ -116,6 +119,7 @@ impl DeployArguments {
                 may_repeat: self.again,
             },
             is_unmanaged: self.unmanaged,
+            keeps_credentials: !self.no_credentials,
             ..Options::changing()
         }
     }

@@ -301,10 +301,9 @@ impl Rotator<'_> {
 }
 
 fn let_follow(signer: &Host, others: &[&Host]) -> Result<(), CommandError> {
-    let authority = execute::read_authority(signer)?;
     others
         .iter()
-        .try_for_each(|host| execute::copy_authority(&authority, host, &Change::RenewCertificates))
+        .try_for_each(|host| execute::copy_authority(signer, host, &Change::RenewCertificates))
 }
 
 fn write_rotation(signer: &Host, rotation: &Rotation) -> Result<(), CommandError> {

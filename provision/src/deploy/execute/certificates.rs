@@ -1,19 +1,15 @@
 //! Copies the CA between the hosts and the operator's machine, and has it sign certificates.
 
-use std::path::Path;
-
 use super::Task;
 use crate::command::{CommandError, Failure};
 use crate::config::{LeafRole, TlsMode};
 use crate::deploy::context::Context;
 use crate::deploy::observe::Host;
-use crate::deploy::requests::Change;
+use crate::deploy::requests::{Change, ExportAuthority, ImportSecret, NewRecipient};
 use crate::exit_code::Exit;
 use crate::host::HostError;
 use crate::output::StepStatus;
-use crate::pki::{
-    APPLICATIONS_FILE, Applications, AuthorityChange, CertDir, CertificateAuthority, SharedAuthority, signing_files,
-};
+use crate::pki::{APPLICATIONS_FILE, Applications, AuthorityChange, CertDir, CertificateAuthority, signing_files};
 use crate::remote::{Readers, Script};
 
 impl Task<'_> {
@@ -47,7 +43,7 @@ impl Task<'_> {
             self.run_script(&Script::Remove(&keys))?;
         }
 
-        copy_authority(&read_authority(signer)?, host, &Change::InitCa)?;
+        copy_authority(signer, host, &Change::InitCa)?;
         if host.state.member.is_some() {
             self.run_script(&Script::StartSigner)?;
         }
@@ -55,16 +51,13 @@ impl Task<'_> {
     }
 }
 
-pub(crate) fn read_authority(host: &Host) -> Result<SharedAuthority, CommandError> {
-    SharedAuthority::read_with(&CertDir::for_host(&host.spec().tls), |path: &Path| {
-        let text = host.remote.run(&Script::ReadFile(&path.to_string_lossy()))?;
-        Ok((!text.is_empty()).then_some(text))
-    })
-}
-
-/// Gives `host` the CA, and has it `issue` its certificates.
-pub(crate) fn copy_authority(authority: &SharedAuthority, host: &Host, issue: &Change) -> Result<(), CommandError> {
+/// Gives `host` the CA of `signer`, and has it `issue` its certificates. This machine cannot read the keys.
+pub(crate) fn copy_authority(signer: &Host, host: &Host, issue: &Change) -> Result<(), CommandError> {
     let remote = &host.remote;
+    let authority = signer.remote.send(&ExportAuthority {
+        dir: signer.spec().tls.dir.as_path().to_owned(),
+        recipient: remote.send(&NewRecipient)?,
+    })?;
 
     // Any other host has had no certificates since the rotation began.
     let has_used_keys = host
@@ -76,6 +69,11 @@ pub(crate) fn copy_authority(authority: &SharedAuthority, host: &Host, issue: &C
             AuthorityChange::Write(name, text) => {
                 remote.write_file(&authority_path(host, name), &text, Readers::None)?;
             }
+            AuthorityChange::WriteKey(name, ciphertext) => remote.send(&ImportSecret {
+                path: authority_path(host, name).into(),
+                ciphertext,
+                is_for_service: false,
+            })?,
             AuthorityChange::Remove(names) => remove_authority_files(host, &names)?,
             AuthorityChange::Trust(bundle) => {
                 remote.write_file(host.spec().tls.ca_file().as_str(), &bundle, Readers::Everyone)?;
@@ -143,7 +141,7 @@ pub(crate) fn read_authority_file(host: &Host, name: &str) -> Result<Certificate
 
 /// Copies the CA from the host that has it, unless the operator's machine has this one or wants none.
 pub(crate) fn save_ca(context: &Context<'_>, host: &Host) -> Result<(), CommandError> {
-    if !context.file.keep_ca_copy {
+    if !context.options.keeps_credentials || !context.file.keep_ca_copy {
         return Ok(());
     }
     let ca = read_authority_file(host, "ca.key")?;

@@ -26,8 +26,12 @@ pub(crate) struct Credentials<'a> {
 }
 
 impl<'a> Credentials<'a> {
-    /// `None` without a CA that all members trust, as at the start of a rotation.
+    /// `None` if the run wants none, and without a CA that all members trust, as at the start of a rotation.
     pub(crate) fn new(context: &'a Context<'a>, hosts: &[Host], signer: Option<&'a Host>) -> Option<Credentials<'a>> {
+        if !context.options.keeps_credentials {
+            return None;
+        }
+
         let file = &context.file;
         let credentials = Credentials {
             context,
@@ -70,7 +74,7 @@ impl<'a> Credentials<'a> {
     /// Whose certificates [`Credentials::update`] would replace. Those that this machine has never had are no
     /// difference between the cluster and its file.
     pub(crate) fn due(&self) -> Vec<&str> {
-        let has_client = self.context.secrets.client_env_path().exists();
+        let has_client = self.context.secrets.has_client();
         let files = self.files();
         let is_due = |client: &&ClientEntry| {
             files

@@ -231,6 +231,13 @@ pub(crate) fn show_result(context: &Context<'_>, hosts: &[Host], issued: Issued)
     for finding in &diagnosis.findings {
         output.line(&finding.as_further());
     }
+    if !context.options.keeps_credentials && context.file.tls.mode == TlsMode::ClusterCa {
+        output.line(&format!(
+            "This machine got no keys. For the files of new clients, an operator runs: {}",
+            shell_command!["provision", "deploy", context.file_argument()]
+        ));
+        return Exit::Done;
+    }
     output.line(&format!(
         "Clients: {}; holdfast put hello world",
         shell_command![".", client_env.display()]

@@ -8,9 +8,7 @@ mod finish;
 mod record;
 mod retirement;
 
-pub(crate) use certificates::{
-    copy_authority, delete_saved_ca, read_authority, read_authority_file, save_ca, write_authority_file,
-};
+pub(crate) use certificates::{copy_authority, delete_saved_ca, read_authority_file, save_ca, write_authority_file};
 pub(crate) use credentials::Credentials;
 pub(crate) use describe::describe;
 pub(crate) use finish::{
@@ -23,7 +21,7 @@ pub(crate) use retirement::{BucketSecret, delete_bucket_secrets, retire};
 use super::context::Context;
 use super::observe::Host;
 use super::plan::{Action, Step};
-use super::requests::Change;
+use super::requests::{Change, ExportSecret, ImportSecret, NewRecipient};
 use crate::client::parallel_map;
 use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
@@ -236,10 +234,15 @@ impl Task<'_> {
             })?;
         }
         for (source, other) in &self.host.secrets.borrowed {
-            let path = source.stored_path();
-            self.host
-                .remote
-                .write_file(&path, &other.run(&Script::ReadFile(&path))?, readers(source))?;
+            let ciphertext = other.send(&ExportSecret {
+                path: source.stored_path().into(),
+                recipient: self.host.remote.send(&NewRecipient)?,
+            })?;
+            self.host.remote.send(&ImportSecret {
+                path: source.stored_path().into(),
+                ciphertext,
+                is_for_service: matches!(readers(source), Readers::Service),
+            })?;
         }
 
         // systemd passes a credential to the archiver only when it starts.

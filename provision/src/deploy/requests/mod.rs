@@ -2,9 +2,11 @@
 
 mod change;
 mod inspect;
+mod transfer;
 
 pub(crate) use change::Change;
 pub(crate) use inspect::{Inspect, config_files};
+pub(crate) use transfer::{ExportAuthority, ExportSecret, ImportSecret, NewRecipient};
 
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +41,10 @@ requests![
     WantedClients,
     Sign,
     AdvanceRotation,
+    NewRecipient,
+    ExportAuthority,
+    ExportSecret,
+    ImportSecret,
     CreateBackup,
     HasLocalBackups,
     ListBucket,

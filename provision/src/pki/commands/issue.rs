@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::common::show_issued;
 use crate::clock;
-use crate::command::{CommandError, Hint, shell_command};
+use crate::command::{CommandError, Hint, rerun, shell_command};
 use crate::config::{LeafRole, Spec, TimeSpan, VALIDITY_MAX, VALIDITY_MIN, is_certificate_name};
 use crate::desired::render::PEER_COMMON_NAME;
 use crate::exit_code::Exit;
@@ -23,7 +23,7 @@ pub(crate) struct IssueArguments {
     /// Only these certificates; defaults to all four of a host
     #[arg(long, value_name = "ROLE")]
     role: Vec<LeafRole>,
-    /// The client's user name, if authentication is enabled (with --role client); the default is root
+    /// The client's user, which --role client requires; root has full access
     #[arg(long, value_name = "NAME")]
     common_name: Option<String>,
     /// How long the certificates are valid; the default is tls.validity
@@ -134,6 +134,14 @@ fn requests(spec: &Spec, arguments: &IssueArguments, roles: &[LeafRole]) -> Resu
         let example = shell_command!["provision", "pki", "issue", "--out", "DIR", "node-2", "192.0.2.12"];
         return Err(
             CommandError::usage("name the host as clients and members reach it").hint(Hint::run("such as", example))
+        );
+    }
+    // A host needs root. An application must not get it by omission, because a certificate cannot be revoked.
+    if arguments.common_name.is_none() && roles.contains(&LeafRole::Client) && !roles.iter().any(listens) {
+        return Err(
+            CommandError::usage("--role client requires the name of the client's user")
+                .hint(rerun::hint("for an application", &["--common-name", "NAME"]))
+                .hint(rerun::hint("for full access", &["--common-name", "root"])),
         );
     }
     if arguments.common_name.is_some() && roles != [LeafRole::Client] {
