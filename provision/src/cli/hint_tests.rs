@@ -117,3 +117,45 @@ fn wrong_advice_is_detected() {
     assert!(!parses(r#"["provision", "backup create"]"#));
     assert!(!parses(r#"["provision", subcommand]"#));
 }
+
+/// Advice on a deployed host has the recorded name of the file, and advice on an operator's machine has the given one.
+#[test]
+fn no_advice_has_a_placeholder_for_a_known_cluster_file() {
+    /// This code runs before there is a file, on an application's host, or for a command line that cannot be parsed.
+    const WITHOUT_FILE: [&str; 4] = [
+        "appliance/",
+        "deploy/starter.rs",
+        "pki/application_dir.rs",
+        "cli/mod.rs",
+    ];
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    for path in sources(&root) {
+        let name = path.strip_prefix(&root).expect("a source").to_string_lossy();
+        if name.ends_with("tests.rs") || WITHOUT_FILE.iter().any(|prefix| name.starts_with(prefix)) {
+            continue;
+        }
+        let text = std::fs::read_to_string(&path).expect("a source file");
+        let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        let code = product.lines().filter(|line| !line.trim_start().starts_with("//"));
+        let letters = String::from_iter(code.flat_map(str::chars).filter(|c| !" \",".contains(*c)));
+        for placeholder in ["deployFILE", "--clusterFILE"] {
+            assert!(!letters.contains(placeholder), "{name}: use deployed::file_argument()");
+        }
+    }
+}
+
+/// Only such a remedy is redirected to the cluster's file.
+#[test]
+fn remedy_that_names_a_setting_is_declared_as_an_edit() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/diagnosis/rules");
+    let is_setting = |word: &str| {
+        let section = word.split_once('.').map(|(section, _)| section);
+        section.is_some_and(|section| ["storage", "backup", "listen", "tls", "defrag", "provision"].contains(&section))
+    };
+    for path in sources(&root) {
+        let text = std::fs::read_to_string(&path).expect("a source file");
+        for action in text.split(".after(").skip(1).filter_map(|rest| rest.split(')').next()) {
+            assert!(!action.split(' ').any(is_setting), "use after_edit for {action}");
+        }
+    }
+}

@@ -34,6 +34,7 @@ use crate::deploy::commands::{
     update_os as update_all_hosts,
 };
 use crate::exit_code::Exit;
+use crate::host::records::deployed;
 use crate::invocation::arguments::{ClusterCall, GlobalArguments, WithCluster};
 use crate::maintenance::commands::{defrag, lock, restart, update_os, upgrade};
 use crate::membership::commands::{join, remove, repair};
@@ -229,6 +230,9 @@ fn execute(
         return request::run(arguments, output);
     }
     rerun::remember(words);
+    if let Some(file) = invocation.any_cluster_file() {
+        deployed::remember(file);
+    }
 
     if let Some(OnCluster::Forward(scope)) = invocation.properties.cluster
         && let Some(file) = invocation.cluster_file()

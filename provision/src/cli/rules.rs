@@ -48,6 +48,13 @@ impl<'a> Invocation<'a> {
         self.arguments.get_raw("cluster")?.next().map(Path::new)
     }
 
+    /// Like [`Invocation::cluster_file`], but also the operand of `deploy` and `teardown`.
+    pub(super) fn any_cluster_file(&self) -> Option<&'a Path> {
+        self.properties.cluster?;
+        let operand = || self.arguments.try_get_raw("file").ok()??.next().map(Path::new);
+        self.cluster_file().or_else(operand)
+    }
+
     /// Refuses the global flags that the command does not declare. It would ignore them, and so act on another target
     /// or with other settings than the operator intends.
     pub(super) fn check_global_flags(&self) -> Result<(), CommandError> {

@@ -11,8 +11,8 @@ use super::{ClusterFile, Destination};
 use crate::applications::ManagedUser;
 use crate::command::guard::{Consent, Loss};
 use crate::config::{ClientEntry, MemberName};
+pub(crate) use crate::host::records::deployed::PATH;
 
-pub(crate) const PATH: &str = "/var/lib/provision/deployments.json";
 /// Enough for a branch that is months old.
 const DEPLOYMENTS_MAX: usize = 50;
 
@@ -21,6 +21,9 @@ const DEPLOYMENTS_MAX: usize = 50;
 pub(crate) struct History {
     /// The cluster's name.
     cluster: String,
+    /// The name of the last deployed file, for the advice on the hosts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    file: Option<String>,
     /// The oldest first.
     deployments: Vec<Deployment>,
     /// How many runs have begun. It orders copies that have the same deployments.
@@ -158,6 +161,7 @@ impl History {
                 .drain(..self.deployments.len().saturating_sub(DEPLOYMENTS_MAX));
         }
         self.cluster = file.name.to_string();
+        self.file = file.path.file_name().map(|name| name.to_string_lossy().into_owned());
         self.unfinished = None;
         self
     }

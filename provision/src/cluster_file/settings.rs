@@ -6,11 +6,9 @@ use provision_base::config_layers;
 use toml::{Table, Value};
 
 use crate::config::{self, ConfigIssue, Spec};
+use crate::host::records::deployed::HEADER;
 use crate::host::records::state::Sha256Hex;
 use crate::setup::plan::shown_value;
-
-/// The first line of a configuration that `deploy` wrote. The checksum of all following lines comes after it.
-const HEADER: &str = "# Written by provision deploy; change the cluster's file instead. Checksum: ";
 
 /// The path of a key, such as `["storage", "quota"]`. A part may contain dots.
 pub(crate) type Key = Vec<String>;

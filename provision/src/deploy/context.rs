@@ -18,6 +18,7 @@ use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{TimeSpan, quorum};
 use crate::diagnosis::{Condition, Member, Observation};
 use crate::exit_code::Exit;
+use crate::host::records::deployed;
 use crate::output::{Output, StepLine, StepStatus};
 use crate::remote::{Format, HeldSession, LONG_LIMIT, Package, Presence, Progress, Remote, Session};
 use crate::version;
@@ -488,7 +489,7 @@ fn of_own_release(package: Package) -> Result<Package, CommandError> {
     let cause = format!("deploy.packages: {path} is of release {its}, but this provision is of release {own}");
     let go_back = Hint::run(
         "to go back",
-        shell_command!["provision", "deploy", "FILE", "--downgrade"],
+        shell_command!["provision", "deploy", deployed::file_argument(), "--downgrade"],
     );
     Err(CommandError::of_hosts(Exit::RefusedForSafety, cause)
         .hint(Hint::text(format!(

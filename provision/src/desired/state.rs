@@ -282,7 +282,7 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
         ),
         file(
             paths::ALERTS_FILE,
-            monitoring::alert_rules(spec)?,
+            monitoring::alert_rules(spec, None)?,
             PUBLIC,
             FileRole::Exported,
         ),

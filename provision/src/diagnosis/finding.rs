@@ -8,7 +8,7 @@ use serde::{Serialize, Serializer};
 use serde_json::json;
 
 use super::evidence::JudgedClaim;
-use crate::command::{CommandError, ErrorKind, Hint, ShellCommand};
+use crate::command::{CommandError, ErrorKind, Hint, ShellCommand, shell_command};
 use crate::exit_code::Exit;
 
 /// A cause precedes its consequences, and otherwise the more urgent state comes first. Scripts read the names.
@@ -119,6 +119,16 @@ pub(crate) struct Remedy {
     pub(super) note: Option<String>,
     /// For the cases in which the command is not the right one.
     pub(crate) alternatives: Vec<Hint>,
+    edit: Option<Edit>,
+}
+
+/// How a remedy involves the settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Edit {
+    /// The action ends with a change of the settings.
+    Needed,
+    /// The remedy puts in force what somebody has changed on the host.
+    Made,
 }
 
 impl Remedy {
@@ -129,6 +139,7 @@ impl Remedy {
             action: None,
             note: None,
             alternatives: Vec::new(),
+            edit: None,
         }
     }
 
@@ -140,6 +151,47 @@ impl Remedy {
     pub(super) fn after(mut self, action: impl Into<String>) -> Remedy {
         self.action = Some(action.into());
         self
+    }
+
+    /// Like [`Remedy::after`], for an action that ends with a change of the settings.
+    pub(super) fn after_edit(mut self, action: impl Into<String>) -> Remedy {
+        self.edit = Some(Edit::Needed);
+        self.after(action)
+    }
+
+    pub(super) fn of_edit_on_host(mut self) -> Remedy {
+        self.edit = Some(Edit::Made);
+        self
+    }
+
+    /// The remedy for a cluster that is deployed from `file`, where an edit on a host would be drift. A command that only
+    /// restores a host's files remains, because it needs no other machine.
+    pub(super) fn for_cluster_file(self, file: &str) -> Remedy {
+        let deploy = shell_command!["provision", "deploy", file];
+        match self.edit {
+            None => self,
+            Some(Edit::Made) => Remedy::run(deploy.clone())
+                .after(format!("move that edit into the cluster's file {file}"))
+                .or(Hint::run("to discard the edit", deploy.args(["--overwrite-drift"]))),
+            Some(Edit::Needed) => {
+                let action = self.action.as_deref().unwrap_or_default();
+                let action = format!(
+                    "{} in the cluster's file {file}",
+                    action.trim_end_matches(" in provision.toml")
+                );
+                let appliers = [
+                    shell_command!["provision", "apply"],
+                    shell_command!["systemctl", "reload", "holdfast"],
+                ];
+                if !appliers.contains(&self.command) {
+                    return self.after(format!("{action} and deploy it"));
+                }
+                Remedy {
+                    alternatives: self.alternatives,
+                    ..Remedy::run(deploy).after(action)
+                }
+            }
+        }
     }
 
     pub(super) fn note(mut self, note: &str) -> Remedy {

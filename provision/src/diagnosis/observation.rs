@@ -236,6 +236,8 @@ pub(crate) struct Settings {
     pub(crate) shared_ca: Option<String>,
     /// A listener that needs neither a certificate nor a password, unless the operator has accepted that.
     pub(crate) open_listener: Option<String>,
+    /// The name of the file from which the host is deployed.
+    pub(crate) cluster_file: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -152,6 +152,15 @@ impl Situation {
         }
     }
 
+    /// The cluster's file, also if the command runs on a host that was deployed from it.
+    pub(crate) fn cluster_file(&self) -> Option<&str> {
+        let recorded = || {
+            self.observations()
+                .find_map(|observation| observation.settings.cluster_file.as_deref())
+        };
+        self.file.as_deref().or_else(recorded)
+    }
+
     pub(crate) fn member(&self, name: &str) -> Option<&Member> {
         self.members.iter().find(|member| member.name == name)
     }

@@ -360,7 +360,7 @@ fn open_store_gets_one_step_and_its_alternative() {
     let diagnosis = hosts.seen_with_file(3).diagnose();
     assert_eq!(diagnosis.exit(), Exit::Unhealthy);
     let headline = diagnosis.headline();
-    let advice = "and name your applications in [[clients]]: provision deploy c.toml\n  \
+    let advice = "and name your applications in [[clients]] in the cluster's file c.toml: provision deploy c.toml\n  \
                   to leave it open, set listen.accept_unauthenticated = true";
     assert!(headline.ends_with(advice), "{headline}");
 }
@@ -922,4 +922,45 @@ fn clock_is_blamed_only_if_it_has_jumped_and_rejects_a_certificate() {
     assert_eq!(state(Some(-100), 150), Some(State::ClockWrong));
     assert_eq!(state(Some(10), 50), None);
     assert_eq!(state(Some(10), -200), None);
+}
+
+#[test]
+fn deployed_host_is_never_advised_to_change_its_own_settings() {
+    let faults: [fn(&mut Observation); 4] = [
+        |host| host.settings.open_listener = Some("http://10.0.0.1:2379".to_owned()),
+        |host| {
+            let prefix = "/web/".to_owned();
+            host.refusals.push(WriteRefusal::Budget { prefix });
+        },
+        |host| {
+            let status = &mut response_of(host).status;
+            (status.size, status.in_use) = (ByteSize::from_mib(950), ByteSize::from_mib(950));
+        },
+        |host| {
+            host.extended.drift = Some(Ok(Drift {
+                steps: 1,
+                has_edits: true,
+                is_reloadable: true,
+                ..Drift::default()
+            }));
+        },
+    ];
+    for fault in faults {
+        let advice = |recorded: Option<&str>, given: Option<&str>| {
+            let mut host = healthy_host();
+            host.settings.cluster_file = recorded.map(str::to_owned);
+            fault(&mut host);
+            let situation = Situation::new(given.map(str::to_owned), vec![Member::observed("a", host)]);
+            situation.diagnose().findings[0].remedy.next_line()
+        };
+        assert!(!advice(None, None).contains("deploy"));
+        for next in [advice(Some("prod.toml"), None), advice(None, Some("prod.toml"))] {
+            assert!(
+                next.contains("the cluster's file prod.toml") && next.contains("deploy"),
+                "{next}"
+            );
+            let local = ["provision.toml", "provision apply", "systemctl reload"];
+            assert!(!local.iter().any(|words| next.contains(words)), "{next}");
+        }
+    }
 }

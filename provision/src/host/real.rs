@@ -13,6 +13,7 @@ use super::{
 use crate::client::{self, MemberAddress, ProbeResult};
 use crate::clock;
 use crate::desired::{Access, Account};
+use crate::host::records::deployed;
 use crate::output::Output;
 use crate::paths::{self, SERVER_UNIT};
 
@@ -356,7 +357,10 @@ fn read_bounded(path: &Path) -> Result<Vec<u8>, HostError> {
 
 fn why_failed(state: &systemd::ServerState) -> String {
     let advice = match state.exit_code {
-        Some(2) => "the server rejects its settings; correct them in /etc/holdfast/provision.toml",
+        Some(2) => &format!(
+            "the server rejects its settings; correct them in {}",
+            deployed::settings_file()
+        ),
         Some(3) => {
             "the server rejects its data, or its disk failed; the log names the file. Do not remove data before you have a copy"
         }

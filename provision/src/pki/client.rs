@@ -28,6 +28,7 @@ use crate::client::TlsFiles;
 use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{AdvertisedUrl, Host, HttpUrl, LeafRole, Spec, TlsMode};
+use crate::host::records::deployed;
 use crate::host::records::state_file;
 use crate::host::{Ownership, replace_file};
 
@@ -335,7 +336,10 @@ pub(super) fn request_as_member_at(
     if let Some(expiry) = certificates::describe_expiry(&dir.certificate_path(LeafRole::Peer), clock::unix_seconds()) {
         return Err(PkiError::Refused(
             CommandError::failed(format!("{expiry}, so {signer} no longer accepts it"))
-                .hint(Hint::run("run", shell_command!["provision", "deploy", "FILE"]))
+                .hint(Hint::run(
+                    "run",
+                    shell_command!["provision", "deploy", deployed::file_argument()],
+                ))
                 .hint(Hint::run(
                     "or, with a new token",
                     shell_command!["provision", "pki", "join", "TOKEN@HOST:PORT"],

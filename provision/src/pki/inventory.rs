@@ -8,7 +8,9 @@ use super::{
     Applications, CaStage, CertDir, CertificateAuthority, PkiError, RecordedCa, Rotation, cert_dir,
     missing_certificates, names,
 };
+use crate::command::shell_command;
 use crate::config::{Cluster, LeafRole, Spec, TlsMode};
+use crate::host::records::deployed;
 
 /// Certificates are identified by their SHA-256.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -68,10 +70,13 @@ impl PkiInventory {
 
     /// A warning if a rotation is unfinished, or was lost with the hosts that knew of it.
     pub(crate) fn rotation_warning(&self) -> Option<String> {
-        const LOST: &str = "the members trust several CAs, but no replacement is in progress. If one was lost with its host, old keys still work; repeat it: provision pki rotate-ca --cluster FILE";
+        const LOST: &str = "the members trust several CAs, but no replacement is in progress. If one was lost with its host, old keys still work; repeat it";
         match &self.rotation {
             Some(rotation) => Some(rotation.to_string()),
-            None => (self.authority.is_some() && self.trusted.len() > 1).then(|| LOST.to_owned()),
+            None => (self.authority.is_some() && self.trusted.len() > 1).then(|| {
+                let rotate = shell_command!["provision", "pki", "rotate-ca", "--cluster", deployed::file_argument()];
+                format!("{LOST}: {rotate}")
+            }),
         }
     }
 

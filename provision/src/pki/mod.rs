@@ -80,6 +80,7 @@ use std::path::PathBuf;
 
 use crate::command::{CommandError, ErrorKind, Failure, Hint, rerun, shell_command};
 use crate::host::HostError;
+use crate::host::records::deployed;
 
 provision_base::command_results! {
     results::InitializedCa => ["pki init"],
@@ -141,7 +142,7 @@ impl Failure for PkiError {
             PkiError::WouldLockOut(_) => vec![
                 Hint::run(
                     "to pause for their new files, run on your own machine",
-                    shell_command!["provision", "pki", "rotate-ca", "--cluster", "FILE"],
+                    shell_command!["provision", "pki", "rotate-ca", "--cluster", deployed::file_argument()],
                 ),
                 rerun::hint("to lock them out", &["--now"]),
             ],

@@ -17,8 +17,9 @@ use super::{
     CertDir, CertificateAuthority, CertificateSpec, KeyPolicy, PkiError, TokenStore, cert_dir, common_name, renew_all,
 };
 use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, PeerMember, reach_member};
-use crate::command::CommandError;
+use crate::command::{CommandError, shell_command};
 use crate::config::{HttpUrl, LeafRole, Spec, TimeSpan};
+use crate::host::records::deployed;
 use crate::host::records::state_file;
 use crate::host::remove_if_present;
 
@@ -77,10 +78,13 @@ impl fmt::Display for RotationPhase {
 
 impl fmt::Display for Rotation {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let flag = if self.replaces_keys { " --cluster FILE" } else { "" };
+        let mut resume = shell_command!["provision", "pki", "rotate-ca"];
+        if self.replaces_keys {
+            resume = resume.args(["--cluster", &deployed::file_argument()]);
+        }
         write!(
             formatter,
-            "the replacement of the CA is unfinished ({}); resume it: provision pki rotate-ca{flag}",
+            "the replacement of the CA is unfinished ({}); resume it: {resume}",
             self.phase
         )
     }

@@ -15,6 +15,7 @@ use crate::checks::{is_quota_too_low, sufficient_quota};
 use crate::command::{CommandError, Hint};
 use crate::config::ByteSize;
 use crate::diagnosis::Situation;
+use crate::host::records::deployed;
 use crate::output::{Output, StepStatus};
 use crate::recovery::data::space_to_restore;
 
@@ -154,7 +155,7 @@ impl Fit {
 
     fn remedy(&self, size: ByteSize) -> String {
         let setting = format!("storage.quota = \"{}\"", sufficient_quota(size));
-        match &self.file {
+        match self.file.clone().or_else(deployed::cluster_file) {
             Some(file) => format!("Set {setting} in {file}, and deploy it"),
             None => format!("Set {setting}, and run: provision apply"),
         }

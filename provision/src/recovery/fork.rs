@@ -23,6 +23,7 @@ use crate::command::guard::Consent;
 use crate::command::{CommandError, Hint, rerun, shell_command};
 use crate::config::ClusterId;
 use crate::diagnosis::{Condition, Member, Situation};
+use crate::host::records::deployed;
 use crate::survey::{Comparison, Found, Source, SourceKind, UnreadKind, writes};
 
 #[derive(Debug, Serialize)]
@@ -300,7 +301,7 @@ impl Fork {
         let is_partial = self.common.is_none() && situation.file.is_none() && situation.members.len() > 1;
         let compare = Hint::run(
             "to compare all hosts",
-            shell_command!["provision", "recover", "--cluster", "FILE"],
+            shell_command!["provision", "recover", "--cluster", deployed::file_argument()],
         );
         CommandError::refused(format!(
             "there are two histories, because {self}\nOnly one can continue. The other is not deleted, so that you can copy keys from it."

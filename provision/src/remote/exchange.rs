@@ -9,6 +9,7 @@ use super::{LONG_LIMIT, Progress, Remote, lock};
 use crate::clock::Deadline;
 use crate::command::{CommandError, Hint, rerun, shell_command};
 use crate::exit_code::Exit;
+use crate::host::records::deployed;
 use crate::version;
 
 /// The pause before a request is repeated that found a lock held.
@@ -26,7 +27,7 @@ impl Remote {
         let cause = format!("its provision is of release {other}, but this one is of release {own}");
         let upgrade = Hint::run(
             format!("to give it release {own}, name that package in deploy.packages, and run"),
-            shell_command!["provision", "deploy", "FILE"],
+            shell_command!["provision", "deploy", deployed::file_argument()],
         );
         Err(self
             .error(Exit::RefusedForSafety, &cause)

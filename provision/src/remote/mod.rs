@@ -36,6 +36,7 @@ use crate::clock;
 use crate::cluster_file::HostEntry;
 use crate::command::{CommandError, Hint, ShellCommand, shell_command};
 use crate::exit_code::Exit;
+use crate::host::records::deployed;
 use crate::host::records::state::Sha256Hex;
 use crate::host::records::state_file;
 use crate::paths::IMAGE_LAYERS;
@@ -154,7 +155,7 @@ impl Remote {
                 }
                 let install = Hint::run(
                     "to install it, on a machine that has the file of deploy.packages",
-                    shell_command!["provision", "deploy", "FILE"],
+                    shell_command!["provision", "deploy", deployed::file_argument()],
                 );
                 (
                     Presence::Bare,

@@ -7,6 +7,7 @@ use super::plan::Plan;
 use crate::applications::single_host;
 use crate::client::{self, MemberAddress};
 use crate::desired::space::DiskUsage;
+use crate::host::records::deployed;
 use crate::output::Output;
 use crate::setup::results::ServingMember;
 use crate::{config, paths};
@@ -74,7 +75,7 @@ fn show_member(spec: &config::Spec, plan: &Plan, status: &client::MemberStatus, 
     output.line(&format!(
         "  data in {}, configuration in {}",
         spec.data_dir,
-        paths::CONFIG_FILE
+        deployed::settings_file()
     ));
     if spec.backup.enabled
         && let Ok(usage) = DiskUsage::measure(spec, spec.backup.dir.as_path())

@@ -1,8 +1,10 @@
 //! Explanations of settings, taken from the comments of the configuration that `init-config` prints.
 
 use super::Explanation;
+use crate::command::shell_command;
 use crate::config::Profile;
 use crate::desired::{RenderError, render};
+use crate::host::records::deployed;
 
 /// One key of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,8 +36,12 @@ pub(super) fn explanation(name: &str) -> Result<Option<Explanation>, RenderError
     Ok(all.iter().find(within).map(|setting| {
         let (section, key) = setting.name.split_once('.').unwrap_or(("", &setting.name));
         let location = match section {
-            "" => "/etc/holdfast/provision.toml, above the first section".to_owned(),
-            section => format!("/etc/holdfast/provision.toml, section [{section}]"),
+            "" => format!("{}, above the first section", deployed::settings_file()),
+            section => format!("{}, section [{section}]", deployed::settings_file()),
+        };
+        let apply = match deployed::cluster_file() {
+            Some(file) => shell_command!["provision", "deploy", file].to_string(),
+            None => "systemctl reload holdfast, which names another command if it needs one. provision plan lists the steps.".to_owned(),
         };
         let heading = if setting.is_example {
             "not set by default; for example"
@@ -49,10 +55,7 @@ pub(super) fn explanation(name: &str) -> Result<Option<Explanation>, RenderError
                 ("purpose", setting.comment.clone()),
                 (heading, format!("{key} = {}", setting.value)),
                 ("where", location),
-                (
-                    "after a change",
-                    "systemctl reload holdfast, which names another command if it needs one. provision plan lists the steps.".to_owned(),
-                ),
+                ("after a change", apply),
             ],
         }
     }))

@@ -7,6 +7,7 @@ use crate::deploy::context::Context;
 use crate::deploy::observe::Host;
 use crate::deploy::requests::Check;
 use crate::exit_code::Exit;
+use crate::host::records::deployed;
 use crate::remote::Progress;
 
 /// Checks that only warn on a single host, whose peers may be set up later. Here all hosts must work together.
@@ -52,7 +53,7 @@ fn warning_texts(warnings: &[&FindingEvent], is_member: bool) -> Vec<String> {
         return vec![format!(
             "warnings of {}; {} has the details",
             names.join(", "),
-            shell_command!["provision", "check", "--cluster", "FILE"]
+            shell_command!["provision", "check", "--cluster", deployed::file_argument()]
         )];
     }
     warnings

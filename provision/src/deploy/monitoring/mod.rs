@@ -69,7 +69,7 @@ pub(super) fn update(context: &Context<'_>) {
 
 fn try_update(context: &Context<'_>) -> Result<(), CommandError> {
     let dir = context.file.path.with_extension("monitoring");
-    let saved = save(&dir, &render_files(&context.file.hosts)?)?;
+    let saved = save(&dir, &render_files(&context.file.path, &context.file.hosts)?)?;
     for name in saved.outdated {
         let path = dir.join(name);
         let text = format!(
@@ -110,7 +110,7 @@ fn try_update(context: &Context<'_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn render_files(hosts: &[HostEntry]) -> Result<Files, RenderError> {
+fn render_files(path: &Path, hosts: &[HostEntry]) -> Result<Files, RenderError> {
     // A cluster has one set of rules, which must expect host metrics if any host exports them.
     let exporter = hosts.iter().find(|host| host_target(host).is_some());
     let mut spec = exporter.unwrap_or(&hosts[0]).spec.clone();
@@ -133,7 +133,7 @@ fn render_files(hosts: &[HostEntry]) -> Result<Files, RenderError> {
     let scrape = render_template("scrape.yml", &scrape)?;
     let members = hosts.iter().map(|host| (host, member_target(host)));
     let exporters = hosts.iter().filter_map(|host| Some((host, host_target(host)?)));
-    let rules = render::alert_rules(&spec)?;
+    let rules = render::alert_rules(&spec, Some(path))?;
     let (_host_header, rules) = rules.split_once('\n').expect("the rules begin with a comment");
 
     let texts = [

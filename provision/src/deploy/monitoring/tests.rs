@@ -21,7 +21,7 @@ fn host(name: &str, address: &str, settings: &str) -> HostEntry {
 }
 
 fn deploy(dir: &Path, hosts: &[HostEntry]) -> Saved {
-    save(dir, &render_files(hosts).expect("rendered")).expect("saved")
+    save(dir, &render_files(Path::new("c.toml"), hosts).expect("rendered")).expect("saved")
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn rules_select_the_job_of_the_targets() {
         ("alerts.job = 'kv-.+'", "etcd-holdfast-cluster"),
         ("alerts.job = 'kv'", "kv"),
     ] {
-        let files = render_files(&[host("a", "db.test", settings)]).expect("rendered");
+        let files = render_files(Path::new("c.toml"), &[host("a", "db.test", settings)]).expect("rendered");
         assert!(
             files["members.yml"].contains(&format!("\"job\":\"{job}\"")),
             "{settings}"
@@ -63,7 +63,7 @@ fn rules_select_the_job_of_the_targets() {
 #[test]
 fn host_metrics_are_scraped_and_expected_only_if_exported() {
     for (settings, is_exported) in [("", false), ("alerts.textfile_dir = '/var/lib/metrics'", true)] {
-        let files = render_files(&[host("a", "db.test", settings)]).expect("rendered");
+        let files = render_files(Path::new("c.toml"), &[host("a", "db.test", settings)]).expect("rendered");
         assert_eq!(files["hosts.yml"].contains("db.test:9100"), is_exported);
         assert_eq!(files["alerts.yml"].contains("EtcdHostMetricsMissing"), is_exported);
     }

@@ -474,3 +474,24 @@ fn metric_names_are_extracted_from_expression() {
     );
     assert_eq!(found, ["a_total", "b:c"]);
 }
+
+#[test]
+fn alerts_of_a_deployed_cluster_name_its_file_and_no_edit_on_a_host() {
+    let spec = crate::config::parse(ALL_RULES, None).expect("valid");
+    let on_host = ["provision.toml", "provision apply", "systemctl reload", "FILE"];
+    let mentions_host = |line: &str| on_host.iter().any(|words| line.contains(words));
+    let render = |file: Option<&str>| super::alert_rules(&spec, file.map(Path::new)).expect("rendered");
+
+    let (of_host, of_cluster) = (render(None), render(Some("envs/prod.toml")));
+    let mut advising = 0;
+    for (host, cluster) in of_host.lines().zip(of_cluster.lines()).skip(1) {
+        assert!(!mentions_host(cluster), "{cluster}");
+        assert_eq!(mentions_host(host), cluster.contains(" prod.toml"), "{cluster}");
+        if host.contains("runbook:") && host.contains("provision.toml") {
+            assert!(host.contains("If the cluster has a file"), "{host}");
+            advising += 1;
+        }
+    }
+    assert!(advising > 5);
+    assert!(render(Some("it's {{ prod }}.toml")).contains("provision deploy FILE"));
+}

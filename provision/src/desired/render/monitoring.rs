@@ -1,5 +1,7 @@
 //! Files for monitoring: alert rules, a dashboard, and the units that export host metrics and run the checks.
 
+use std::path::Path;
+
 use askama::Template;
 
 use super::templates::render_template;
@@ -29,6 +31,14 @@ const STATES_WITH_OWN_ALERT: &[&str] = &[
 #[derive(Template)]
 #[template(path = "usr/share/holdfast/alerts.yml", escape = "alerts", syntax = "prometheus")]
 struct AlertRules<'a> {
+    /// The cluster's file, if the rules are written beside it.
+    file: Option<&'a str>,
+    /// Where the runbooks have a setting changed, and the commands that show and apply the change.
+    settings_file: &'a str,
+    plan: String,
+    apply: String,
+    /// A further sentence of such a runbook. A host's copy of the rules is the same however the host is managed.
+    if_deployed: &'a str,
     job: &'a str,
     cluster: &'a str,
     environment: Option<&'a str>,
@@ -105,8 +115,9 @@ struct CheckTimer<'a> {
     on_calendar: &'a str,
 }
 
-/// Rules for Prometheus.
-pub(crate) fn alert_rules(spec: &Spec) -> Result<String, RenderError> {
+/// Rules for Prometheus. With `cluster_file`, the runbooks advise changes to that file instead of a host.
+pub(crate) fn alert_rules(spec: &Spec, cluster_file: Option<&Path>) -> Result<String, RenderError> {
+    let file = cluster_file.map(name_in_runbook);
     let alerts = &spec.alerts;
     let compaction_period = match spec.compaction {
         Compaction::Periodic(retention) => Some(retention),
@@ -116,6 +127,20 @@ pub(crate) fn alert_rules(spec: &Spec) -> Result<String, RenderError> {
     // Both are validated words, which need no escaping.
     let (cluster, environment) = (spec.token.as_str(), alerts.environment.as_deref());
     let template = AlertRules {
+        file,
+        settings_file: file.unwrap_or("provision.toml"),
+        plan: file.map_or_else(
+            || "provision plan".to_owned(),
+            |file| format!("provision deploy {file} --plan"),
+        ),
+        apply: file.map_or_else(
+            || "provision apply".to_owned(),
+            |file| format!("provision deploy {file}"),
+        ),
+        if_deployed: file.map_or(
+            " If the cluster has a file, change that instead, and deploy it.",
+            |_| "",
+        ),
         job: &alerts.job,
         cluster,
         environment,
@@ -141,6 +166,13 @@ pub(crate) fn alert_rules(spec: &Spec) -> Result<String, RenderError> {
         certificate_critical: seconds(alerts.certificate_critical),
     };
     render_template("alerts.yml", &template)
+}
+
+/// A name that would need quotes in YAML, in a template of Prometheus or in a shell is replaced by a placeholder.
+fn name_in_runbook(path: &Path) -> &str {
+    let is_plain = |name: &&str| name.chars().all(|c| c.is_alphanumeric() || "._-+@".contains(c));
+    let name = path.file_name().and_then(|name| name.to_str());
+    name.filter(is_plain).unwrap_or("FILE")
 }
 
 /// A further entry of a YAML flow mapping, which gives an alert a label unless its series has that label.

@@ -25,6 +25,7 @@ use crate::host::disk::data_origin;
 use crate::host::disk::measure::existing_ancestor;
 use crate::host::maintenance::{LastDefrag, RunHistory};
 use crate::host::network::addresses::missing_address;
+use crate::host::records::deployed;
 use crate::host::systemd::UnitReport;
 use crate::host::{MemberDirs, can_format_data_disk, is_data_disk_unmounted, maintenance, systemd};
 use crate::pki::expiry::first_to_expire;
@@ -108,6 +109,7 @@ pub(super) fn settings(observer: Observer<'_>, open_listener: Option<String>) ->
         members: names.collect(),
         shared_ca: shared_ca_risk(&spec.tls, &spec.flags),
         open_listener,
+        cluster_file: deployed::cluster_file(),
     }
 }
 

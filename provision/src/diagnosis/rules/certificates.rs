@@ -90,12 +90,8 @@ impl Situation {
             );
         }
         if let Some(url) = &observation.settings.open_listener {
-            let apply = match &self.file {
-                Some(file) => shell_command!["provision", "deploy", file],
-                None => shell_command!["provision", "apply"],
-            };
-            let remedy = Remedy::run(apply)
-                .after(exposure::TO_CLOSE)
+            let remedy = Remedy::run(shell_command!["provision", "apply"])
+                .after_edit(exposure::TO_CLOSE)
                 .or(Hint::text(exposure::TO_LEAVE_OPEN));
             findings.push(if url.parse().is_ok_and(|url: HttpUrl| url.is_loopback()) {
                 let cause = "the store is open to local accounts";
@@ -161,10 +157,10 @@ impl Situation {
         let copy = "to get new files that you then copy to the client's host";
         let remedy = match &self.file {
             Some(file) => Remedy::run(shell_command!["provision", "deploy", file]).note(copy),
-            None if self.members.len() == 1 => Remedy::run(shell_command!["provision", "apply"]).note(copy),
-            None => self.check_again_after(format!(
-                "run provision deploy on the machine with the cluster's file, {copy}"
-            )),
+            None if self.members.len() == 1 && self.cluster_file().is_none() => {
+                Remedy::run(shell_command!["provision", "apply"]).note(copy)
+            }
+            None => self.check_again_after(format!("{}, {copy}", self.deploy_again())),
         };
         let issue = Hint::text("if the client is not in [[clients]], issue a new certificate as you did the first");
         (
@@ -255,11 +251,10 @@ impl Situation {
         if let Some(lost) = self.observations().find_map(|observation| observation.lost_ca.as_ref()) {
             return remedy_for_lost_ca(lost);
         }
-        self.check_again_after("run provision deploy on the machine with the cluster's file")
-            .or(Hint::run(
-                "without such a file, this says what is needed",
-                shell_command!["provision", "pki", "renew"],
-            ))
+        self.check_again_after(self.deploy_again()).or(Hint::run(
+            "without such a file, this says what is needed",
+            shell_command!["provision", "pki", "renew"],
+        ))
     }
 }
 

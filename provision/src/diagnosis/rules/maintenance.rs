@@ -34,12 +34,17 @@ impl Drift {
     /// A reload refuses every change that costs something. Any other needs a look at the plan.
     pub(super) fn remedy(&self) -> Remedy {
         let plan = shell_command!["provision", "plan"];
-        match self.cure() {
+        let remedy = match self.cure() {
             Some(cure) => cure,
             None if self.is_reloadable => {
                 Remedy::run(systemctl("reload", "holdfast")).or(Hint::run("to see the steps first", plan))
             }
             None => Remedy::run(plan).note("to see the steps and their command"),
+        };
+        if self.has_edits {
+            remedy.of_edit_on_host()
+        } else {
+            remedy
         }
     }
 
@@ -206,8 +211,11 @@ impl HostRules<'_> {
             self.add(State::ChangesPending, &cause, "", NO_EFFECT, remedy);
         }
         if let Some(Err(invalid)) = &extended.drift {
-            let remedy = Remedy::run(shell_command!["provision", "plan"]).after("correct it");
+            let mut remedy = Remedy::run(shell_command!["provision", "plan"]).after("correct it");
             let exit = Exit::from_code(invalid.exit_code.into());
+            if exit == Exit::BadConfiguration {
+                remedy = remedy.of_edit_on_host();
+            }
             let (state, cause, effect) = match exit {
                 Exit::BadConfiguration => (State::ChangesPending, "the edited configuration is invalid", NO_EFFECT),
                 Exit::Failed => (
@@ -229,7 +237,7 @@ impl HostRules<'_> {
         {
             let remedy = drift.remedy();
             if let Some(choice) = &drift.open_choice {
-                let apply = Remedy::run(shell_command!["provision", "apply"]).after("choose in provision.toml");
+                let apply = Remedy::run(shell_command!["provision", "apply"]).after_edit("choose in provision.toml");
                 let remedy = choice.choices.iter().map(Hint::text).fold(apply, Remedy::or);
                 let (cause, effect) = (
                     "the settings do not say whom the store lets in",
@@ -350,7 +358,7 @@ impl HostRules<'_> {
                 None => (
                     "old backups were removed for lack of space",
                     "backup.retention is not met",
-                    back_up().after("free space there, move backup.dir, or shorten backup.retention"),
+                    back_up().after_edit("free space there, move backup.dir, or shorten backup.retention"),
                 ),
             };
             self.add(State::RetentionNotMet, cause, &detail, effect, remedy);
@@ -453,7 +461,7 @@ fn unit_problem(unit: &Unit) -> (&'static str, Remedy) {
     } else {
         (
             "has ended",
-            Remedy::run(systemctl("reload", "holdfast")).after("give it another on_calendar"),
+            Remedy::run(systemctl("reload", "holdfast")).after_edit("give it another on_calendar"),
         )
     }
 }

@@ -56,6 +56,9 @@ impl Situation {
         found.sort_by_key(|finding| finding.state);
         let mut findings: Vec<Finding> = Vec::new();
         for mut finding in found {
+            if let Some(file) = self.cluster_file() {
+                finding.remedy = finding.remedy.for_cluster_file(file);
+            }
             if self.file.is_none() && finding.remedy.run_on == [self.members[0].name.as_str()] {
                 finding.remedy.run_on.clear();
             }
@@ -155,6 +158,17 @@ impl Situation {
     /// The remedy if only a person can help.
     fn check_again_after(&self, action: impl Into<String>) -> Remedy {
         Remedy::run(self.with_file(shell_command!["provision", "status"])).after(action)
+    }
+
+    /// Advice for a host, which may not know whether its cluster has a file.
+    fn deploy_again(&self) -> String {
+        match self.cluster_file() {
+            Some(file) => format!(
+                "run {} on the machine with that file",
+                shell_command!["provision", "deploy", file]
+            ),
+            None => "run provision deploy on the machine with the cluster's file".to_owned(),
+        }
     }
 
     fn with_file(&self, command: ShellCommand) -> ShellCommand {

@@ -8,6 +8,7 @@ use provision_base::text::list_words;
 use crate::command::{Hint, ShellCommand, shell_command};
 use crate::config::Host;
 use crate::diagnosis::{Finding, Member, Observation, Remedy, Situation, State};
+use crate::host::records::deployed;
 
 impl Observation {
     /// The address that the host `name` has left, if it has moved. `addresses` are those of the cluster's file.
@@ -41,7 +42,7 @@ impl Situation {
 
     /// Without the flag, a recovery keeps the settings of the hosts, which have the former addresses.
     fn recover_at_new_addresses(&self) -> ShellCommand {
-        let file = self.file.as_deref().unwrap_or("FILE");
+        let file = self.cluster_file().unwrap_or(deployed::PLACEHOLDER);
         shell_command!["provision", "recover", "--cluster", file, "--overwrite-drift"]
     }
 

@@ -89,7 +89,7 @@ impl Situation {
             return Some(finding("a port of the server is in use", start.after("stop that process")).detail(port));
         }
         if let Some(address) = obstacles.missing_listen_address {
-            let remedy = start.after("give the host that address, or correct its listen settings");
+            let remedy = start.after_edit("give the host that address, or correct its listen settings");
             return Some(
                 finding("the server cannot listen", remedy).detail(format!("the host lacks the address {address}")),
             );

@@ -103,7 +103,7 @@ impl Situation {
 
         let mut recover_space = Remedy::run(self.with_file(shell_command!["provision", "defrag", "--recover-space"]));
         if let WriteRefusal::Budget { prefix } = refusal {
-            return recover_space.after(format!("delete keys below {prefix}, or raise its budget"));
+            return recover_space.after_edit(format!("delete keys below {prefix}, or raise its budget"));
         }
 
         // A compaction frees only past versions. If the refusal names a directory, the advice must not name another one.
@@ -115,7 +115,8 @@ impl Situation {
         if let Some(keys) =
             filling.find(|filling| filling.is_refused && !filling.is_history && is_concerned(&filling.prefix))
         {
-            recover_space = recover_space.after(format!("delete keys below {}, or raise storage.quota", keys.prefix));
+            recover_space =
+                recover_space.after_edit(format!("delete keys below {}, or raise storage.quota", keys.prefix));
         }
 
         // A full store grants no lock, so only the leader's host may act.
@@ -256,7 +257,7 @@ impl Situation {
         };
         let mut remedy = Remedy::run(self.with_file(shell_command!["provision", "defrag", "--now"]));
         if observation.is_database_large(&after_defrag) {
-            remedy = remedy.after("delete keys, shorten the history, or raise storage.quota");
+            remedy = remedy.after_edit("delete keys, shorten the history, or raise storage.quota");
         }
         let finding = Finding::on(
             &member.name,

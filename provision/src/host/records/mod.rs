@@ -1,4 +1,5 @@
 //! The files in which commands keep what later commands must know.
 
+pub(crate) mod deployed;
 pub(crate) mod state;
 pub(crate) mod state_file;

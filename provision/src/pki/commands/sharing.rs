@@ -8,10 +8,11 @@ use super::common::{PHASE, show_issued};
 use super::token::start_signing;
 use crate::client::contact::other_peer_urls;
 use crate::clock::{self, Deadline};
-use crate::command::CommandError;
+use crate::command::{CommandError, shell_command};
 use crate::config::{Cluster, Spec, TlsMode};
 use crate::host::RealHost;
 use crate::host::facts::recorded_state;
+use crate::host::records::deployed;
 use crate::output::{Output, StepStatus};
 use crate::pki::{self, CertDir, CopyChange, PkiError, Shares};
 
@@ -46,9 +47,10 @@ pub(super) fn adopt(dir: &CertDir, spec: &Spec, shares: &Shares, output: &Output
             StepStatus::Warning,
             format!(
                 "no member has given this host the CA's key; each renewal tries again ({}). If no member has the key, \
-                 put a copy into {} and start holdfast-pki, or replace the CA: provision pki rotate-ca --cluster FILE",
+                 put a copy into {} and start holdfast-pki, or replace the CA: {}",
                 shares.errors.join("; "),
-                dir.authority_path("ca.key").display()
+                dir.authority_path("ca.key").display(),
+                shell_command!["provision", "pki", "rotate-ca", "--cluster", deployed::file_argument()]
             ),
         ),
     };

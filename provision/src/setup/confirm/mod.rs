@@ -19,6 +19,7 @@ use crate::command::guard::{self, Consent};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{CheckId, ClientEntry, Cluster};
 use crate::exit_code::Exit;
+use crate::host::records::deployed;
 use crate::host::{Entry, Host, MemberDirs, ServerBinary, check_data_disk, is_data_disk_unmounted};
 use crate::invocation::arguments::GlobalArguments;
 use crate::invocation::prepare::PreparedTarget;
@@ -51,6 +52,7 @@ pub(crate) fn show_warnings(prepared: &PreparedTarget, output: &Output) {
     schedules::warn(prepared, output);
     if prepared.facts.is_live() {
         retention::warn(prepared, output);
+        warn_about_edit_of_deployed_host(prepared, output);
 
         let applied = prepared.applied.as_ref().map(|applied| &applied.spec);
         let turns_tls_on =
@@ -61,6 +63,19 @@ pub(crate) fn show_warnings(prepared: &PreparedTarget, output: &Output) {
             let text = "the file turns TLS on, so the present clients need https and new files";
             output.log(StepStatus::Warning, "config", text, json!({ "note": text }));
         }
+    }
+}
+
+/// The edit takes effect, as an emergency may need, but the next deployment refuses to overwrite it.
+fn warn_about_edit_of_deployed_host(prepared: &PreparedTarget, output: &Output) {
+    let (wanted, applied) = (&prepared.configuration, prepared.applied.as_ref());
+    let is_edited = !wanted.is_from_deploy && applied.is_some_and(|applied| applied.spec != wanted.spec);
+    if is_edited && let Some(file) = deployed::cluster_file() {
+        let text = format!(
+            "this host is deployed from {file}; make the change there too, and run: {}",
+            shell_command!["provision", "deploy", file]
+        );
+        output.log(StepStatus::Warning, "config", &text, json!({ "note": text }));
     }
 }
 

@@ -10,9 +10,10 @@ use serde_json::json;
 
 use super::unit_overrides::Override;
 use crate::config::{flag_of_variable, setting_of_flag};
+use crate::host::records::deployed;
 use crate::host::{DropInSetting, EtcdProcess, ServerTool, ToolError, server_drop_ins};
 use crate::invocation::prepare::PreparedTarget;
-use crate::paths::{CLUSTER_FILE, CONFIG_FILE, ENVIRONMENT_FILE, SERVER_BINARY};
+use crate::paths::{CLUSTER_FILE, ENVIRONMENT_FILE, SERVER_BINARY};
 use crate::setup::warning::WarningTopic;
 
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(20);
@@ -53,7 +54,7 @@ pub(super) fn ineffective(prepared: &PreparedTarget) -> Vec<Override> {
             "has no effect, because provision sets it too"
         };
         let setting = setting_for(name, prepared);
-        let advice = setting.map(|key| format!(", and set {key} in {CONFIG_FILE}"));
+        let advice = setting.map(|key| format!(", and set {key} in {}", deployed::settings_file()));
         warn(
             &format!(
                 "{name} in {file} {effect}; remove it there{}",

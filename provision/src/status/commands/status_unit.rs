@@ -5,10 +5,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::command::CommandError;
+use crate::command::{CommandError, shell_command};
 use crate::desired::{DesiredState, FileRole};
 use crate::exit_code::Exit;
 use crate::host::facts::recorded_state;
+use crate::host::records::deployed;
 use crate::host::records::state::{Sha256Hex, State};
 use crate::host::{HostError, RealHost, ServerBinary, systemd};
 use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
@@ -136,6 +137,10 @@ fn notices(global: &GlobalArguments) -> Vec<String> {
 
 /// The command for the pending changes, with the reason if a reload is not enough.
 fn way_to_apply(global: &GlobalArguments) -> String {
+    if let Some(file) = deployed::cluster_file() {
+        let deploy = shell_command!["provision", "deploy", file];
+        return format!("move them into the cluster's file, and run: {deploy}");
+    }
     let Ok(edited @ PreparedTarget { applied: Some(_), .. }) = prepare(&global.edited(), WhenMissing::Refuse) else {
         return "provision apply".to_owned();
     };

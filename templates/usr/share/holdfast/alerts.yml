@@ -56,7 +56,7 @@ groups:
         annotations:
           summary: '{{ $labels.job }}: quorum lost, only {{ $value }} members are up'
           description: 'Without a quorum all writes and linearizable reads fail.'
-          runbook: 'First try to restart the members: provision status on each host. Only if the quorum is lost for good: provision recover, with --cluster FILE if the cluster has a file.'
+          runbook: 'First try to restart the members: provision status on each host. Only if the quorum is lost for good: provision recover<% if let Some(file) = file %> --cluster <$ file $><% else %>, with --cluster FILE if the cluster has a file<% endif %>.'
       - alert: etcdNoLeader
         expr: |-
           etcd_server_has_leader{job=~"<$ job $>"} == 0
@@ -76,7 +76,7 @@ groups:
         annotations:
           summary: '{{ $labels.job }}: {{ $value | humanize }} leader changes in 15 minutes'
           description: 'The usual cause is a slow disk, an overloaded host or a bad network, rarely a crash.'
-          runbook: 'provision check on each host; compare the dashboard''s sync, commit and round trip times; timing.heartbeat in provision.toml must fit the network.'
+          runbook: 'provision check on each host; compare the dashboard''s sync, commit and round trip times; timing.heartbeat in <$ settings_file $> must fit the network.<$ if_deployed $>'
       - alert: etcdHighNumberOfFailedGRPCRequests
         expr: |-
           100 * sum without (grpc_type, grpc_code) (rate(grpc_server_handled_total{job=~"<$ job $>", grpc_code=~"Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m]))
@@ -122,7 +122,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }}: the p99 round trip to {{ $labels.To }} takes {{ $value | humanizeDuration }}'
           description: 'A long distance or a congested network between members causes leader changes.'
-          runbook: 'Measure the network between the hosts; set timing.heartbeat to one round trip and timing.election to ten, then: provision apply.'
+          runbook: 'Measure the network between the hosts; in <$ settings_file $>, set timing.heartbeat to one round trip and timing.election to ten, then: <$ apply $>.<$ if_deployed $>'
       - alert: etcdHighNumberOfFailedProposals
         expr: |-
           rate(etcd_server_proposals_failed_total{job=~"<$ job $>"}[15m]) > 5
@@ -174,7 +174,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }}: the database has used {{ $value | humanize }} % of its quota'
           description: 'At 100 % the quota guard opens its reserve. Without the guard, all writes fail there.'
-          runbook: 'Find the client that fills the database and delete its unneeded keys; provision defrag --plan shows how much space defragmentation reclaims. To raise the limit (at most 16GiB), set storage.quota in provision.toml, then: provision apply.'
+          runbook: 'Find the client that fills the database and delete its unneeded keys; provision defrag --plan shows how much space defragmentation reclaims. To raise the limit (at most 16GiB), set storage.quota in <$ settings_file $>, then: <$ apply $>.<$ if_deployed $>'
       - alert: etcdExcessiveDatabaseGrowth
         expr: |-
           predict_linear(etcd_mvcc_db_total_size_in_bytes{job=~"<$ job $>"}[4h], 4 * 3600)
@@ -255,7 +255,7 @@ groups:
         labels: { severity: warning<$ env_label|safe $><$ cluster_label|safe $> }
         annotations:
           summary: '{{ $labels.instance }}: the database has grown to {{ $value | humanize1024 }}B'
-          description: 'The limit is alerts.database_warning in provision.toml, or a share of the quota.'
+          description: 'The limit is alerts.database_warning in <$ settings_file $>, or a share of the quota.'
           runbook: 'Find the client that writes so much. provision status shows size, use and quota; provision defrag --plan shows how much space defragmentation reclaims.'
       - alert: EtcdDbSizeCritical
         expr: |-
@@ -265,7 +265,7 @@ groups:
         labels: { severity: critical<$ env_label|safe $><$ cluster_label|safe $> }
         annotations:
           summary: '{{ $labels.instance }}: the database has grown to {{ $value | humanize1024 }}B'
-          description: 'The limit is alerts.database_critical in provision.toml, or a share of the quota.'
+          description: 'The limit is alerts.database_critical in <$ settings_file $>, or a share of the quota.'
           runbook: 'Find the client that writes so much. provision status shows size, use and quota; provision defrag --plan shows how much space defragmentation reclaims.'
       - alert: EtcdQuotaReserveInUse
         expr: |-
@@ -276,7 +276,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }}: the database is in the reserve above its quota'
           description: 'The client that grows most will be refused. At 125 % of the quota, all writes fail.'
-          runbook: 'provision status names that client. Stop it and delete its keys, or raise storage.quota.'
+          runbook: 'provision status names that client. Stop it and delete its keys, or raise storage.quota in <$ settings_file $>.<$ if_deployed $>'
       - alert: EtcdDataDiffers
         expr: |-
           (holdfast_scrub_damage{job=~"<$ job $>"} > 0 or holdfast_scrub_differing_members{job=~"<$ job $>"} > 0)
@@ -339,7 +339,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }}: the quota is above 16 GiB, or there is none'
           description: 'Larger databases are not supported: they take long to back up and to send to new members.'
-          runbook: 'Set storage.quota in provision.toml to at most "16GiB", then: provision apply.'
+          runbook: 'Set storage.quota in <$ settings_file $> to at most "16GiB", then: <$ apply $>.<$ if_deployed $>'
       - alert: EtcdFragmentation
         expr: |-
           1 - etcd_mvcc_db_total_size_in_use_in_bytes{job=~"<$ job $>"} / etcd_mvcc_db_total_size_in_bytes{job=~"<$ job $>"} > 0.45
@@ -365,7 +365,7 @@ groups:
         annotations:
           summary: '{{ $labels.job }}: history is not compacted'
           description: 'Keys were written, but there was no compaction for twice the retention; the database only grows.'
-          runbook: 'journalctl -u holdfast on the leader; storage.compaction in provision.toml must be on, unless clients compact.'
+          runbook: 'journalctl -u holdfast on the leader; storage.compaction in <$ settings_file $> must be on, unless clients compact.<$ if_deployed $>'
 <%- endif %>
       - alert: EtcdDiskSlow
         expr: |-
@@ -456,7 +456,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its file descriptors'
           description: 'At 100 % it accepts no connections.'
-          runbook: 'Raise resources.nofile in provision.toml, then: provision apply.'
+          runbook: 'Raise resources.nofile in <$ settings_file $>, then: <$ apply $>.<$ if_deployed $>'
       - alert: EtcdEvenMembers
         expr: |-
           (
@@ -568,7 +568,7 @@ groups:
         annotations:
           summary: '{{ or $labels.holdfast_cluster $labels.env $labels.job }}: "{{ $labels.prefix }}" is filling the store'
           description: 'It grows by {{ with printf "max(holdfast_filling_prefix_bytes_per_hour{prefix=%q, env=~%q, holdfast_cluster=%q})" $labels.prefix (print $labels.env "|") $labels.holdfast_cluster | query }}{{ . | first | value | humanize1024 }}B an hour{{ end }}, and its writes will be refused in {{ $value | humanizeDuration }}.'
-          runbook: 'provision status names the prefix, and holdfast du PREFIX shows who writes there. Stop that client and delete its keys, or raise storage.quota.'
+          runbook: 'provision status names the prefix, and holdfast du PREFIX shows who writes there. Stop that client and delete its keys, or raise storage.quota in <$ settings_file $>.<$ if_deployed $>'
       - alert: EtcdPrefixRefused
         expr: |-
           min by (<$ cluster_key|safe $>, prefix) (<$ self.with_default_env("holdfast_filling_prefix_seconds_left")|safe $>) == 0
@@ -586,7 +586,7 @@ groups:
         annotations:
           summary: '{{ or $labels.holdfast_cluster $labels.env $labels.job }}: "{{ $labels.prefix }}" has used {{ $value | humanizePercentage }} of its budget'
           description: 'Writes that exceed the budget are refused.'
-          runbook: 'provision status names the prefix. Delete keys under it, or raise it in storage.budgets.'
+          runbook: 'provision status names the prefix. Delete keys under it, or raise its budget in <$ settings_file $>.<$ if_deployed $>'
       - alert: EtcdDefragFailed
         expr: |-
           holdfast_defrag_result != 0
@@ -764,7 +764,7 @@ groups:
         labels: { severity: warning<$ env_label|safe $> }
         annotations:
           summary: '{{ $labels.instance }}: {{ $labels.file }} cannot be read as a certificate'
-          description: 'It is listed in alerts.certificates in provision.toml, but its expiry is not monitored.'
+          description: 'It is listed in alerts.certificates in <$ settings_file $>, but its expiry is not monitored.'
           runbook: 'journalctl -u holdfast-metrics names the cause.'
       - alert: EtcdConfigDrift
         expr: |-
@@ -774,8 +774,8 @@ groups:
         labels: { severity: warning<$ env_label|safe $> }
         annotations:
           summary: '{{ $labels.instance }}: {{ $value }} files were edited by hand'
-          description: 'provision apply changes nothing until this is resolved.'
-          runbook: 'provision plan names the files. To keep an edit, move it to provision.toml; to discard all edits: provision apply --overwrite-drift.'
+          description: '<$ apply $> changes nothing until this is resolved.'
+          runbook: '<$ plan $> names the files. To keep an edit, move it to <$ settings_file $>; to discard all edits: <$ apply $> --overwrite-drift.<$ if_deployed $>'
       - alert: EtcdConfigPending
         expr: |-
           holdfast_config_pending_steps > 0
@@ -785,7 +785,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }}: {{ $value }} configuration changes are pending'
           description: 'The host does not match its configuration.'
-          runbook: 'provision plan, then: provision apply.'
+          runbook: '<$ plan $>, then: <$ apply $>.'
       - alert: EtcdHostCheckFailed
         expr: |-
           holdfast_check{result="fail"} == 1

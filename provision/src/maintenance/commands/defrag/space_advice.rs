@@ -7,6 +7,7 @@ use crate::checks::{QUOTA_ADVISED_MAX, sufficient_quota};
 use crate::client::{MemberError, WriteRefusal};
 use crate::command::shell_command;
 use crate::config::ByteSize;
+use crate::host::records::deployed;
 use crate::paths;
 
 /// The largest prefixes, the settings that would end the refusals, and the commands that apply them.
@@ -48,17 +49,17 @@ pub(super) fn lines(state: &SpaceState, can_reload: bool) -> Result<Vec<String>,
     } else {
         shell_command!["provision", "apply", "--now"]
     };
+    let place = match deployed::cluster_file() {
+        Some(file) => format!(
+            "in the cluster's file, and run: {}",
+            shell_command!["provision", "deploy", file]
+        ),
+        None => format!("in {} on each host, and run there: {apply}", paths::CONFIG_FILE),
+    };
     lines.extend([
         "either stop the writer, delete keys, and run this command again".to_owned(),
         format!("or set {}", settings.join(" and ")),
-        format!(
-            "with a cluster's file, set it there, and run: {}",
-            shell_command!["provision", "deploy", "FILE"]
-        ),
-        format!(
-            "otherwise set it in {} on each host, and run there: {apply}",
-            paths::CONFIG_FILE
-        ),
+        format!("set it {place}"),
     ]);
     Ok(lines)
 }

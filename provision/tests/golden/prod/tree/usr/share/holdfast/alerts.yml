@@ -62,7 +62,7 @@ groups:
         annotations:
           summary: '{{ $labels.job }}: {{ $value | humanize }} leader changes in 15 minutes'
           description: 'The usual cause is a slow disk, an overloaded host or a bad network, rarely a crash.'
-          runbook: 'provision check on each host; compare the dashboard''s sync, commit and round trip times; timing.heartbeat in provision.toml must fit the network.'
+          runbook: 'provision check on each host; compare the dashboard''s sync, commit and round trip times; timing.heartbeat in provision.toml must fit the network. If the cluster has a file, change that instead, and deploy it.'
       - alert: etcdHighNumberOfFailedGRPCRequests
         expr: |-
           100 * sum without (grpc_type, grpc_code) (rate(grpc_server_handled_total{job=~"(.*etcd.*|holdfast)", grpc_code=~"Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m]))
@@ -108,7 +108,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }}: the p99 round trip to {{ $labels.To }} takes {{ $value | humanizeDuration }}'
           description: 'A long distance or a congested network between members causes leader changes.'
-          runbook: 'Measure the network between the hosts; set timing.heartbeat to one round trip and timing.election to ten, then: provision apply.'
+          runbook: 'Measure the network between the hosts; in provision.toml, set timing.heartbeat to one round trip and timing.election to ten, then: provision apply. If the cluster has a file, change that instead, and deploy it.'
       - alert: etcdHighNumberOfFailedProposals
         expr: |-
           rate(etcd_server_proposals_failed_total{job=~"(.*etcd.*|holdfast)"}[15m]) > 5
@@ -160,7 +160,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }}: the database has used {{ $value | humanize }} % of its quota'
           description: 'At 100 % the quota guard opens its reserve. Without the guard, all writes fail there.'
-          runbook: 'Find the client that fills the database and delete its unneeded keys; provision defrag --plan shows how much space defragmentation reclaims. To raise the limit (at most 16GiB), set storage.quota in provision.toml, then: provision apply.'
+          runbook: 'Find the client that fills the database and delete its unneeded keys; provision defrag --plan shows how much space defragmentation reclaims. To raise the limit (at most 16GiB), set storage.quota in provision.toml, then: provision apply. If the cluster has a file, change that instead, and deploy it.'
       - alert: etcdExcessiveDatabaseGrowth
         expr: |-
           predict_linear(etcd_mvcc_db_total_size_in_bytes{job=~"(.*etcd.*|holdfast)"}[4h], 4 * 3600)
@@ -262,7 +262,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }}: the database is in the reserve above its quota'
           description: 'The client that grows most will be refused. At 125 % of the quota, all writes fail.'
-          runbook: 'provision status names that client. Stop it and delete its keys, or raise storage.quota.'
+          runbook: 'provision status names that client. Stop it and delete its keys, or raise storage.quota in provision.toml. If the cluster has a file, change that instead, and deploy it.'
       - alert: EtcdDataDiffers
         expr: |-
           (holdfast_scrub_damage{job=~"(.*etcd.*|holdfast)"} > 0 or holdfast_scrub_differing_members{job=~"(.*etcd.*|holdfast)"} > 0)
@@ -325,7 +325,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }}: the quota is above 16 GiB, or there is none'
           description: 'Larger databases are not supported: they take long to back up and to send to new members.'
-          runbook: 'Set storage.quota in provision.toml to at most "16GiB", then: provision apply.'
+          runbook: 'Set storage.quota in provision.toml to at most "16GiB", then: provision apply. If the cluster has a file, change that instead, and deploy it.'
       - alert: EtcdFragmentation
         expr: |-
           1 - etcd_mvcc_db_total_size_in_use_in_bytes{job=~"(.*etcd.*|holdfast)"} / etcd_mvcc_db_total_size_in_bytes{job=~"(.*etcd.*|holdfast)"} > 0.45
@@ -350,7 +350,7 @@ groups:
         annotations:
           summary: '{{ $labels.job }}: history is not compacted'
           description: 'Keys were written, but there was no compaction for twice the retention; the database only grows.'
-          runbook: 'journalctl -u holdfast on the leader; storage.compaction in provision.toml must be on, unless clients compact.'
+          runbook: 'journalctl -u holdfast on the leader; storage.compaction in provision.toml must be on, unless clients compact. If the cluster has a file, change that instead, and deploy it.'
       - alert: EtcdDiskSlow
         expr: |-
           holdfast_disk_slow{job=~"(.*etcd.*|holdfast)"} == 1
@@ -440,7 +440,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its file descriptors'
           description: 'At 100 % it accepts no connections.'
-          runbook: 'Raise resources.nofile in provision.toml, then: provision apply.'
+          runbook: 'Raise resources.nofile in provision.toml, then: provision apply. If the cluster has a file, change that instead, and deploy it.'
       - alert: EtcdEvenMembers
         expr: |-
           (
@@ -538,7 +538,7 @@ groups:
         annotations:
           summary: '{{ or $labels.holdfast_cluster $labels.env $labels.job }}: "{{ $labels.prefix }}" is filling the store'
           description: 'It grows by {{ with printf "max(holdfast_filling_prefix_bytes_per_hour{prefix=%q, env=~%q, holdfast_cluster=%q})" $labels.prefix (print $labels.env "|") $labels.holdfast_cluster | query }}{{ . | first | value | humanize1024 }}B an hour{{ end }}, and its writes will be refused in {{ $value | humanizeDuration }}.'
-          runbook: 'provision status names the prefix, and holdfast du PREFIX shows who writes there. Stop that client and delete its keys, or raise storage.quota.'
+          runbook: 'provision status names the prefix, and holdfast du PREFIX shows who writes there. Stop that client and delete its keys, or raise storage.quota in provision.toml. If the cluster has a file, change that instead, and deploy it.'
       - alert: EtcdPrefixRefused
         expr: |-
           min by (job, env, holdfast_cluster, cluster, namespace, prefix) (holdfast_filling_prefix_seconds_left) == 0
@@ -556,7 +556,7 @@ groups:
         annotations:
           summary: '{{ or $labels.holdfast_cluster $labels.env $labels.job }}: "{{ $labels.prefix }}" has used {{ $value | humanizePercentage }} of its budget'
           description: 'Writes that exceed the budget are refused.'
-          runbook: 'provision status names the prefix. Delete keys under it, or raise it in storage.budgets.'
+          runbook: 'provision status names the prefix. Delete keys under it, or raise its budget in provision.toml. If the cluster has a file, change that instead, and deploy it.'
       - alert: EtcdDefragFailed
         expr: |-
           holdfast_defrag_result != 0
@@ -745,7 +745,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }}: {{ $value }} files were edited by hand'
           description: 'provision apply changes nothing until this is resolved.'
-          runbook: 'provision plan names the files. To keep an edit, move it to provision.toml; to discard all edits: provision apply --overwrite-drift.'
+          runbook: 'provision plan names the files. To keep an edit, move it to provision.toml; to discard all edits: provision apply --overwrite-drift. If the cluster has a file, change that instead, and deploy it.'
       - alert: EtcdConfigPending
         expr: |-
           holdfast_config_pending_steps > 0
