@@ -47,6 +47,28 @@ pub(crate) struct Undone<'a> {
     pub(crate) deployment: &'a Deployment,
     /// Each key, with its change in words.
     changes: Vec<(&'a str, String)>,
+    pub(crate) origin: Origin,
+}
+
+/// Where a file with earlier values comes from, as [`super::checkout`] finds it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// A commit that descends from the deployed version. Only such a file needs no consent.
+    Revert,
+    /// A checkout that does not descend from the deployed version.
+    Outdated,
+    /// No repository has the file.
+    Unversioned,
+    Uncommitted,
+    ShallowClone,
+    GitFailed(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Commit {
+    pub(super) id: String,
+    /// The committer's date, in Unix seconds.
+    pub(super) time: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -61,6 +83,9 @@ pub(crate) struct Deployment {
     sha256: String,
     /// See [`ClusterFile::entries`].
     pub(crate) entries: BTreeMap<String, String>,
+    /// The newest commit from which these entries were deployed. Release 0.5.0 neither records nor keeps it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) commit: Option<Commit>,
 }
 
 impl History {
@@ -156,6 +181,7 @@ impl History {
                 by: by.to_owned(),
                 sha256: file.sha256.as_str().to_owned(),
                 entries: file.entries.clone(),
+                commit: None,
             });
             self.deployments
                 .drain(..self.deployments.len().saturating_sub(DEPLOYMENTS_MAX));
@@ -163,6 +189,19 @@ impl History {
         self.cluster = file.name.to_string();
         self.file = file.path.file_name().map(|name| name.to_string_lossy().into_owned());
         self.unfinished = None;
+        self
+    }
+
+    /// Adds the commit of the last deployment, unless a newer one was deployed before. The descendants of an old commit
+    /// include changes that the operator has gone back from, and those must not pass for reverts.
+    pub(crate) fn at_commit(mut self, commit: Option<Commit>) -> History {
+        let earlier = self.deployments.iter().flat_map(|deployment| &deployment.commit);
+        let newest = earlier.map(|commit| commit.time).max().unwrap_or(0);
+        if let (Some(last), Some(commit)) = (self.deployments.last_mut(), commit)
+            && commit.time >= newest
+        {
+            last.commit = Some(commit);
+        }
         self
     }
 
@@ -187,12 +226,20 @@ impl History {
             .map(|(position, changes)| Undone {
                 deployment: &self.deployments[position],
                 changes,
+                origin: Origin::Unversioned,
             })
             .collect()
     }
 }
 
 impl Deployment {
+    /// The latest time at which these entries are known to have been wanted, in Unix seconds.
+    pub(super) fn last_seen(&self) -> u64 {
+        self.commit
+            .as_ref()
+            .map_or(self.time, |commit| commit.time.max(self.time))
+    }
+
     /// `None` if the record cannot be understood.
     pub(crate) fn clients(&self) -> Option<Vec<ClientEntry>> {
         let tables = self.client_tables();
@@ -213,21 +260,43 @@ impl Deployment {
 }
 
 impl Undone<'_> {
-    /// The loss, unless `is_intended` holds for all its keys.
+    /// The loss, unless the file is a revert, or `is_intended` holds for all its keys.
     pub(crate) fn loss(&self, is_intended: impl Fn(&str) -> bool) -> Option<Loss> {
+        let advice = match &self.origin {
+            Origin::Revert => return None,
+            Origin::Outdated => {
+                "This checkout does not descend from the deployed version of the file. Pull or rebase, or commit what was deployed"
+            }
+            Origin::Unversioned => "Check that the file is up to date",
+            Origin::Uncommitted => "The file or a parent has uncommitted changes. Commit them if they are a revert",
+            Origin::ShallowClone => {
+                "A shallow clone cannot show whether that is a revert. First run: git fetch --unshallow"
+            }
+            Origin::GitFailed(why) => &format!("Git cannot show whether that is a revert: {why}"),
+        };
         self.changes.iter().any(|(key, _)| !is_intended(key)).then(|| Loss {
             consent: Consent::Undo(self.deployment.number.to_string()),
-            text: format!("{self}. Check that the file is up to date"),
+            text: format!("{self}. {advice}"),
         })
+    }
+
+    /// Whether the file is behind the deployments, as far as anything shows.
+    pub(crate) fn is_outdated(&self) -> bool {
+        matches!(self.origin, Origin::Outdated | Origin::Unversioned)
     }
 }
 
 impl fmt::Display for Undone<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let changes: Vec<&str> = self.changes.iter().map(|(_, change)| change.as_str()).collect();
+        let verb = if self.origin == Origin::Revert {
+            "reverts"
+        } else {
+            "undoes"
+        };
         write!(
             formatter,
-            "this file undoes what was deployed {}: {}",
+            "this file {verb} what was deployed {}: {}",
             self.deployment,
             changes.join("; ")
         )

@@ -2,6 +2,7 @@
 //! `[[clients]]`. It may inherit from other files ([`parents`]). The hosts record which versions of it were deployed
 //! ([`history`]).
 
+pub(crate) mod checkout;
 pub(crate) mod history;
 pub(crate) mod listeners;
 pub(crate) mod origins;
@@ -322,7 +323,7 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
         table,
         mut origins,
         paths: sources,
-    } = parents::merge(path, text).map_err(|issue| vec![issue])?;
+    } = parents::merge(path, text, &provision_base::config_file::read).map_err(|issue| vec![issue])?;
     let raw: RawFile = toml::from_str(&table.to_string()).map_err(|error| vec![issue(error.message().to_owned())])?;
     let mut shared = without(&table, &FILE_KEYS);
     let own: Vec<Settings> = table
@@ -468,6 +469,13 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
         hosts,
         clients: raw.clients.into_iter().map(Spanned::into_inner).collect(),
     })
+}
+
+/// The [`ClusterFile::entries`] of another version of the file, which this release need not accept as a whole.
+fn entries_with(path: &Path, read: parents::Reader<'_>) -> Option<BTreeMap<String, String>> {
+    let bytes = read(path).ok()?;
+    let text = config::text(&ConfigSource::File(path.display().to_string()), &bytes).ok()?;
+    Some(entries(&parents::merge(path, text, read).ok()?.table))
 }
 
 fn entries(file: &Table) -> BTreeMap<String, String> {

@@ -3,7 +3,6 @@
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-use provision_base::config_file;
 use provision_base::config_layers::{self, PARENTS_MAX};
 use toml::{Table, Value};
 
@@ -33,9 +32,12 @@ struct Source {
     table: Table,
 }
 
-pub(super) fn merge(path: &Path, text: &str) -> Result<Merged, ConfigIssue> {
+/// Returns the content of a file, from the disk or from a commit.
+pub(super) type Reader<'a> = &'a dyn Fn(&Path) -> io::Result<Vec<u8>>;
+
+pub(super) fn merge(path: &Path, text: &str, read: Reader<'_>) -> Result<Merged, ConfigIssue> {
     let mut sources = vec![Source::parse(path.to_owned(), text)?];
-    while let Some(parent) = read_parent(&sources)? {
+    while let Some(parent) = read_parent(&sources, read)? {
         sources.push(parent);
     }
 
@@ -74,7 +76,7 @@ fn in_file(path: &Path, issue: ConfigIssue) -> ConfigIssue {
 }
 
 /// The parent of the last of `chain`, with paths that start at the directory of the first.
-fn read_parent(chain: &[Source]) -> Result<Option<Source>, ConfigIssue> {
+fn read_parent(chain: &[Source], read: Reader<'_>) -> Result<Option<Source>, ConfigIssue> {
     let child = chain.last().expect("it has the cluster's own file");
     let Some(like) = &child.like else {
         return Ok(None);
@@ -87,8 +89,10 @@ fn read_parent(chain: &[Source]) -> Result<Option<Source>, ConfigIssue> {
     let path = shortened(resolve(&child.path, like));
     let unreadable = |error: io::Error| invalid(format!("like: cannot read {}: {error}", path.display()));
 
-    let bytes = config_file::read(&path).map_err(unreadable)?;
-    let real = path.canonicalize().map_err(unreadable)?;
+    let bytes = read(&path).map_err(unreadable)?;
+    // The parent at an earlier commit may no longer be on the disk.
+    let real_path = |path: &Path| path.canonicalize().or_else(|_| std::path::absolute(path));
+    let real = real_path(&path).map_err(unreadable)?;
     let is_same = |source: &Source| source.path.canonicalize().is_ok_and(|other| other == real);
     if chain.iter().any(is_same) {
         let names = chain.iter().map(|source| &source.path).chain([&path]);
@@ -106,7 +110,7 @@ fn read_parent(chain: &[Source]) -> Result<Option<Source>, ConfigIssue> {
     let mut parent = Source::parse(path.clone(), text)?;
 
     // The hosts record these paths, so they must not depend on where the repository is checked out.
-    let from = parent_dir(&path).canonicalize().map_err(unreadable)?;
+    let from = real_path(parent_dir(&path)).map_err(unreadable)?;
     let to = parent_dir(&chain[0].path).canonicalize().map_err(unreadable)?;
     let moves_with_file = chain
         .iter()

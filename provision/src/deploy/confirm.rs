@@ -11,7 +11,8 @@ use super::observe::{Host, SettingChange};
 use super::plan::Plan;
 use super::plan::applications::PHASE as CLIENTS;
 use super::plan::securing::Round;
-use crate::cluster_file::history::{History, is_about};
+use crate::cluster_file::checkout;
+use crate::cluster_file::history::{History, Origin, is_about};
 use crate::command::guard::{self, Consent, Loss};
 use crate::command::{CommandError, Hint};
 use crate::config::size_warning;
@@ -47,7 +48,7 @@ pub(crate) fn with_undone(context: &Context<'_>, hosts: &[Host], losses: &[Loss]
         consents.any(|consent| is_about(consent, key)) || (key == PACKAGES && context.options.upgrade.may_downgrade)
     };
     let history = History::newest(hosts.iter().map(|host| &host.history), &context.file);
-    let undone = history.undone_by(&context.file);
+    let undone = checkout::undone(&history, &context.file);
     losses
         .iter()
         .cloned()
@@ -60,8 +61,13 @@ pub(crate) fn show_history(context: &Context<'_>, hosts: &[Host]) -> Result<(), 
     let file = &context.file;
     let history = History::newest(hosts.iter().map(|host| &host.history), file);
     if !context.keeps_settings() {
-        for undone in history.undone_by(file) {
-            context.warn("file", &undone.to_string());
+        for undone in checkout::undone(&history, file) {
+            let status = if undone.origin == Origin::Revert {
+                StepStatus::Ok
+            } else {
+                StepStatus::Warning
+            };
+            context.output.log(status, "file", &undone.to_string(), json!({}));
         }
     }
     if let Some(error) = &context.package_error {

@@ -2,7 +2,8 @@
 
 use super::context::Context;
 use super::observe::Host;
-use crate::cluster_file::history::History;
+use crate::cluster_file::checkout;
+use crate::cluster_file::history::{History, Undone};
 use crate::config::ClientEntry;
 use crate::diagnosis::{Deployed, Member, Situation};
 
@@ -32,9 +33,9 @@ pub(crate) fn of_members(context: &Context<'_>, members: Vec<Member>, history: &
         // After a total loss, only this machine remembers.
         has_existed: history.last_finished().is_some() || context.secrets.cluster_id().is_ok_and(|id| id.is_some()),
         unfinished: history.unfinished(),
-        undone: history
-            .undone_by(file)
-            .last()
+        undone: checkout::undone(history, file)
+            .pop()
+            .filter(Undone::is_outdated)
             .map(|undone| undone.deployment.to_string()),
         has_changes: last.is_some_and(|last| last.entries != file.entries),
         new_hosts: file

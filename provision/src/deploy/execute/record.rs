@@ -3,6 +3,7 @@
 use nix::unistd::{Uid, User};
 
 use crate::client::parallel_map;
+use crate::cluster_file::checkout;
 use crate::cluster_file::history::{self, History};
 use crate::command::CommandError;
 use crate::deploy::context::Context;
@@ -16,10 +17,8 @@ pub(crate) fn recorded(
     changes: impl FnOnce() -> Result<(), CommandError>,
 ) -> Result<(), CommandError> {
     let before = newest(context, hosts);
-    write(
-        hosts,
-        &before.clone().begin(&context.file, &operator(), clock::unix_seconds()),
-    )?;
+    let begun = before.clone().begin(&context.file, &operator(), clock::unix_seconds());
+    write(hosts, &begun.at_commit(checkout::commit_of(&context.file)))?;
 
     // A run whose first step was refused has deployed nothing. If the record stays all the same, it only costs a consent.
     let result = changes();
@@ -33,7 +32,8 @@ pub(crate) fn recorded(
 pub(crate) fn record_deployment(context: &Context<'_>, hosts: &[Host]) -> Result<(), CommandError> {
     let mut history = newest(context, hosts);
     if !context.keeps_settings() || history.last().is_none() {
-        history = history.with(&context.file, &operator(), clock::unix_seconds());
+        let finished = history.with(&context.file, &operator(), clock::unix_seconds());
+        history = finished.at_commit(checkout::commit_of(&context.file));
     }
     write(
         hosts

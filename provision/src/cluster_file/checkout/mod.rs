@@ -1,0 +1,162 @@
+//! Tells a revert from an outdated file. Both return a setting to an earlier value, but only a revert is a commit that
+//! descends from the deployed version of the file.
+//!
+//! Versions are compared by their settings, so comments, line endings and git's index do not matter. A wrong "revert"
+//! would silently undo a colleague's deployment, so every doubt leads to another verdict.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use provision_base::subprocess::{Subprocess, SubprocessError};
+
+use super::history::{Commit, Deployment, History, Origin, Undone};
+use super::{ClusterFile, entries_with};
+use crate::host::parent_dir;
+
+/// How many changes of the file are searched for a deployed version whose commit is not recorded.
+const VERSIONS_MAX: usize = 100;
+
+/// The deployments whose changes `file` would undo, and whether its repository shows that to be intended.
+pub(crate) fn undone<'a>(history: &'a History, file: &'a ClusterFile) -> Vec<Undone<'a>> {
+    let mut undone = history.undone_by(file);
+    if !undone.is_empty()
+        && let (Some(last), Some(checkout)) = (history.last(), Checkout::of(file))
+    {
+        let origin = checkout.origin(last).unwrap_or_else(|error| {
+            // Git's message has the remedy, as for a directory of another owner.
+            let words = error.to_string();
+            Origin::GitFailed(Vec::from_iter(words.split_whitespace()).join(" "))
+        });
+        for undone in &mut undone {
+            undone.origin = origin.clone();
+        }
+    }
+    undone
+}
+
+/// The commit that last changed the file or a parent, unless they have uncommitted changes. It is not `HEAD`, which may
+/// be on a branch that is never merged. A deployment does not need git, so its failure only leaves the commit unknown.
+pub(crate) fn commit_of(file: &ClusterFile) -> Option<Commit> {
+    let checkout = Checkout::of(file)?;
+    let newest = checkout.versions(1).ok()?.pop()?;
+    checkout.has(&newest, &file.entries).then_some(newest)
+}
+
+struct Checkout<'a> {
+    file: &'a ClusterFile,
+    /// The file and its parents, without symbolic links.
+    paths: Vec<PathBuf>,
+}
+
+impl<'a> Checkout<'a> {
+    /// `None` if the file is in no repository.
+    fn of(file: &'a ClusterFile) -> Option<Checkout<'a>> {
+        let paths = file.sources.iter().map(|path| path.canonicalize().ok());
+        let paths: Vec<PathBuf> = paths.collect::<Option<_>>()?;
+        let is_versioned = paths.first()?.ancestors().any(|dir| dir.join(".git").exists());
+        is_versioned.then_some(Checkout { file, paths })
+    }
+
+    fn origin(&self, deployed: &Deployment) -> Result<Origin, SubprocessError> {
+        let versions = self.versions(VERSIONS_MAX)?;
+        let Some(newest) = versions.first() else {
+            return Ok(Origin::Unversioned);
+        };
+
+        if self.descends_from_commit(deployed)? || self.has_changed_since(deployed, &versions) {
+            let is_committed = self.has(newest, &self.file.entries);
+            return Ok(if is_committed {
+                Origin::Revert
+            } else {
+                Origin::Uncommitted
+            });
+        }
+        if self.has(newest, &deployed.entries) {
+            return Ok(Origin::Uncommitted);
+        }
+        let is_shallow = self.git().args(["rev-parse", "--is-shallow-repository"]).run()?.text() == "true";
+        Ok(if is_shallow {
+            Origin::ShallowClone
+        } else {
+            Origin::Outdated
+        })
+    }
+
+    fn descends_from_commit(&self, deployed: &Deployment) -> Result<bool, SubprocessError> {
+        // The repository may have another file for the same cluster, such as an old copy.
+        let is_of_this_file = |commit: &&Commit| self.has(commit, &deployed.entries);
+        let Some(commit) = deployed.commit.as_ref().filter(is_of_this_file) else {
+            return Ok(false);
+        };
+        let test = self.git().args(["merge-base", "--is-ancestor", &commit.id, "HEAD"]);
+        let output = test.run_unchecked()?;
+        match output.status.code() {
+            Some(1) => Ok(false),
+            _ => output.success().map(|_| true),
+        }
+    }
+
+    /// Whether a commit has replaced the deployed version after its deployment. That needs no recorded commit, which is
+    /// missing after release 0.5.0 or a run without git, and gone after a squash. An earlier replacement does not
+    /// count, because the deployment has overruled it.
+    fn has_changed_since(&self, deployed: &Deployment, versions: &[Commit]) -> bool {
+        let mut later = versions
+            .windows(2)
+            .take_while(|pair| pair[0].time > deployed.last_seen());
+        later.any(|pair| self.has(&pair[1], &deployed.entries))
+    }
+
+    /// The commits of this branch that have changed the file or a parent, the newest first. A merge counts as one change.
+    fn versions(&self, count: usize) -> Result<Vec<Commit>, SubprocessError> {
+        let list = [
+            "rev-list",
+            "--first-parent",
+            "--timestamp",
+            &format!("--max-count={count}"),
+            "HEAD",
+            "--",
+        ];
+        let lines = self.git().args(list).args(&self.paths).run()?.text();
+        let parse = |line: &str| {
+            let (time, id) = line.split_once(' ')?;
+            Some(Commit {
+                id: id.to_owned(),
+                time: time.parse().ok()?,
+            })
+        };
+        Ok(lines.lines().map_while(parse).collect())
+    }
+
+    /// Whether the file, with the parents that it had then, is known to have these settings at `commit`.
+    fn has(&self, commit: &Commit, entries: &BTreeMap<String, String>) -> bool {
+        let read = |path: &Path| {
+            // A former parent may no longer exist, nor its directory.
+            let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
+            let dir = path
+                .ancestors()
+                .find(|dir| dir.is_dir())
+                .ok_or(io::ErrorKind::NotFound)?;
+            let name = path.strip_prefix(dir).map_err(io::Error::other)?.display();
+            let blob = git_in(dir).args(["cat-file", "blob", &format!("{}:./{name}", commit.id)]);
+            blob.run().map(|output| output.stdout).map_err(io::Error::other)
+        };
+
+        // The ID may come from a host, and must not be taken for an option.
+        let is_id = !commit.id.is_empty() && commit.id.chars().all(|digit| digit.is_ascii_hexdigit());
+        is_id && entries_with(&self.file.path, &read).as_ref() == Some(entries)
+    }
+
+    fn git(&self) -> Subprocess {
+        git_in(parent_dir(&self.paths[0]))
+    }
+}
+
+fn git_in(dir: &Path) -> Subprocess {
+    // A partial clone fetches old files on demand.
+    let git = Subprocess::new("git").env("GIT_TERMINAL_PROMPT", "0");
+    git.arg("-C").arg(dir).arg("--literal-pathspecs")
+}
