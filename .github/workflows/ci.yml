@@ -45,6 +45,8 @@ jobs:
             ~/go/pkg/mod
             target/etcd
           key: tools-${{ hashFiles('tests/tools/*') }}
+      - name: Allow user namespaces, for the tests of a bake without root
+        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       # The tests install packages, mount file systems and boot containers, so they need root.
       - name: Lint and test
         run: >

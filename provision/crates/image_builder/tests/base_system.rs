@@ -84,6 +84,13 @@ impl Fixture {
         Some(fixture)
     }
 
+    /// Like [`Self::new`], on a machine that gives ordinary users namespaces.
+    fn with_user_namespaces() -> Option<Self> {
+        let fixture = Self::new()?;
+        let (is_allowed, _) = fixture.as_nobody(RANGE, "unshare --map-auto --map-root-user --mount true");
+        (is_allowed || prerequisites::skip("user namespaces", "allow them for ordinary users")).then_some(fixture)
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
@@ -107,10 +114,12 @@ impl Fixture {
         printed
     }
 
+    fn as_nobody(&self, range: &str, command: &str) -> (bool, String) {
+        self.try_run(&format!("export RANGE={range} COMMAND='{command}'\n{AS_NOBODY}"))
+    }
+
     fn build_as_nobody(&self, range: &str) -> (bool, String) {
-        self.try_run(&format!(
-            "export RANGE={range} COMMAND='{BUILD} --out=out --cache=../home/cache'\n{AS_NOBODY}"
-        ))
+        self.as_nobody(range, &format!("{BUILD} --out=out --cache=../home/cache"))
     }
 
     /// What debugfs prints for `request` about the root file system of the disk in `dir`.
@@ -162,7 +171,9 @@ fn build_under_sudo_changes_the_owner_only_of_its_own_files() {
 #[test]
 #[ignore = "needs root, qemu-img and other programs"]
 fn ordinary_user_builds_the_same_disk_as_root_and_owns_all_results() {
-    let Some(fixture) = Fixture::new() else { return };
+    let Some(fixture) = Fixture::with_user_namespaces() else {
+        return;
+    };
     fixture.run(&format!(
         "mkdir root; cd root; umask 022; {BUILD} --out=out --cache=cache"
     ));
@@ -186,7 +197,9 @@ fn ordinary_user_builds_the_same_disk_as_root_and_owns_all_results() {
 #[test]
 #[ignore = "needs root, qemu-img and other programs"]
 fn killed_build_leaves_only_files_of_the_user() {
-    let Some(fixture) = Fixture::new() else { return };
+    let Some(fixture) = Fixture::with_user_namespaces() else {
+        return;
+    };
     fixture.run("touch interrupt");
 
     let (has_succeeded, printed) = fixture.build_as_nobody(RANGE);
@@ -199,7 +212,9 @@ fn killed_build_leaves_only_files_of_the_user() {
 #[test]
 #[ignore = "needs root, qemu-img and other programs"]
 fn user_without_enough_subordinate_ids_gets_sudo_and_learns_why() {
-    let Some(fixture) = Fixture::new() else { return };
+    let Some(fixture) = Fixture::with_user_namespaces() else {
+        return;
+    };
     for range in ["other:3000000:65536", "nobody:3000000:1000"] {
         let (has_succeeded, printed) = fixture.build_as_nobody(range);
 
