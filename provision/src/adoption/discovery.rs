@@ -6,6 +6,7 @@ use super::selection::{Candidates, Wanted, describe};
 use crate::client::{MemberAddress, MemberClient, health};
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::{CLIENT_HTTP_URLS, MemberId, Spec};
+use crate::existing_etcd::defrag_timers::DefragTimers;
 use crate::existing_etcd::{
     Dependents, Derived, EtcdServer, FileToCopy, Inheritance, RunningEtcd, Settings, Supervisor, effective_settings,
     tmpfiles_problem,
@@ -18,6 +19,7 @@ pub(super) struct DiscoveredEtcd {
     pub(super) etcd: RunningEtcd,
     pub(super) dependents: Dependents,
     pub(super) inheritance: Option<Inheritance>,
+    pub(super) defrag_timers: DefragTimers,
     pub(super) version: String,
     pub(super) endpoint: MemberAddress,
     pub(super) text: String,
@@ -116,6 +118,8 @@ pub(super) fn discover(
     if may_break_json_clients(&mut login) {
         warnings.push(format!("authentication is enabled, and {JSON_CLIENT_WARNING}"));
     }
+    let defrag_timers = DefragTimers::find(!others.is_empty())?;
+    warnings.extend(defrag_timers.warnings());
     if !others.is_empty() {
         warnings.push(format!("other etcd servers are left alone: {}", describe(others)));
     }
@@ -129,6 +133,7 @@ pub(super) fn discover(
         etcd,
         dependents,
         inheritance,
+        defrag_timers,
         version: login.status.version,
         endpoint,
         text,

@@ -61,7 +61,11 @@ pub(crate) fn preview(wanted: &Spec) -> Result<Preview, CommandError> {
             ..Preview::default()
         });
     };
-    let steps = [discovered.inheritance_step(), discovered.stand_in_step()];
+    let steps = [
+        discovered.inheritance_step(),
+        discovered.stand_in_step(),
+        discovered.defrag_timers.step(),
+    ];
     let steps = steps
         .into_iter()
         .flatten()
@@ -71,6 +75,15 @@ pub(crate) fn preview(wanted: &Spec) -> Result<Preview, CommandError> {
         notes: steps.chain(discovered.warnings).collect(),
         other: None,
     })
+}
+
+/// The refusals of a takeover that [`preview`] leaves out, because they depend on a flag or take long. Changes nothing.
+pub(crate) fn rehearse(wanted: &Spec, is_unmanaged: bool) -> Result<(), CommandError> {
+    if let Some(discovered) = discovery::discover(&Candidates::find()?, Wanted::Member(wanted), None)? {
+        comparison::compare(&discovered.spec, &discovered.endpoint)?;
+        takeover::refuse_managed(is_unmanaged, &discovered.etcd.supervisor)?;
+    }
+    Ok(())
 }
 
 /// Whether a takeover was interrupted.

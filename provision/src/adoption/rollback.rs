@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::client::{MemberAddress, MemberClient, health};
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::MemberId;
-use crate::existing_etcd::{AdoptionRecord, EtcdServer, Inheritance, ownership, purge_guard};
+use crate::existing_etcd::{AdoptionRecord, EtcdServer, Inheritance, defrag_timers, ownership, purge_guard};
 use crate::host::{Host, HostError, UnitAction, systemd};
 use crate::invocation::arguments::GlobalArguments;
 use crate::invocation::prepare::{WhenMissing, prepare};
@@ -139,6 +139,13 @@ impl AdoptionRecord {
             return Err(HostError::NotServing(text).into());
         }
         self.start_dependents(output);
+        // etcd serves without them, so a failure must not bring holdfast back.
+        if let Err(error) = defrag_timers::turn_on(&self.defrag_timers) {
+            output.progress(&format!(
+                "{} could not be enabled again: {error}",
+                self.defrag_timers.join(" and ")
+            ));
+        }
         // Until here, a failure starts holdfast again, which needs these dependencies.
         Inheritance::remove()?;
         purge_guard::remove()?;

@@ -21,8 +21,8 @@ use crate::command::confirm::{finish_plan_only, prompt_yes_no};
 use crate::command::{CommandError, Hint, rerun, shell_command};
 use crate::config::{Spec, exposure};
 use crate::existing_etcd::{
-    AdoptionRecord, ConfigManager, FileToCopy, Inheritance, Supervisor, detect_config_managers, ownership, purge_guard,
-    write_private_file,
+    AdoptionRecord, ConfigManager, FileToCopy, Inheritance, Supervisor, defrag_timers, detect_config_managers,
+    ownership, purge_guard, write_private_file,
 };
 use crate::exit_code::Exit;
 use crate::host::{Host, HostError, Ownership, SavedOwnership, Target, file_error, replace_file};
@@ -61,7 +61,7 @@ pub(super) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
     if arguments.plan {
         return Ok(finish_plan_only(Exit::ChangesPending, output));
     }
-    refuse_managed(arguments, &discovered.etcd.supervisor)?;
+    refuse_managed(arguments.unmanaged, &discovered.etcd.supervisor)?;
     let prompt = format!("This replaces {} with holdfast.", discovered.etcd.supervisor);
     if !arguments.yes && !prompt_yes_no(&prompt)? {
         output.line("Nothing was changed.");
@@ -94,6 +94,7 @@ pub(super) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
         // Units may have changed during the wait for the turn.
         dependents: check_surroundings(&discovered.etcd)?,
         members: list_members(endpoint)?,
+        defrag_timers: discovered.defrag_timers.replaced.clone(),
     };
     let mut takeover = Takeover {
         global,
@@ -137,9 +138,9 @@ fn check_data(discovered: &DiscoveredEtcd, output: &Output) -> Result<(), Comman
 
 /// Refuses the takeover if a configuration management tool controls etcd. The tool would chown the data back to etcd's
 /// user at each of its runs, and the member would restart each time.
-fn refuse_managed(arguments: &AdoptArguments, supervisor: &Supervisor) -> Result<(), CommandError> {
+pub(super) fn refuse_managed(is_unmanaged: bool, supervisor: &Supervisor) -> Result<(), CommandError> {
     let managers = detect_config_managers(supervisor);
-    if arguments.unmanaged || managers.is_empty() {
+    if is_unmanaged || managers.is_empty() {
         return Ok(());
     }
     let lines = managers.iter().map(manager_warning);
@@ -361,6 +362,7 @@ fn show(discovered: &DiscoveredEtcd, output: &Output) {
     steps.extend(conflicts.map(|conflict| format!("stop here: {conflict}")));
     steps.extend([
         "wait for this host's turn, and make a backup".to_owned(),
+        discovered.defrag_timers.step().unwrap_or_default(),
         discovered.inheritance_step().unwrap_or_default(),
         match discovered.stand_in_step() {
             Some(step) => format!("stop etcd, and {step}"),
@@ -421,6 +423,7 @@ impl Takeover<'_> {
 
     fn take_over(&self) -> Result<(), CommandError> {
         self.rollback.write()?;
+        defrag_timers::turn_off(&self.rollback.defrag_timers)?;
         purge_guard::install_if_missing(&self.discovered.spec, true)?;
         match &self.discovered.inheritance {
             Some(inheritance) => inheritance.install()?,

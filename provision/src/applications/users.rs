@@ -269,6 +269,7 @@ mod tests {
     /// `web` is managed and may write `/a/` and `/b/`; `ann` was made by hand.
     fn deployed() -> AccessState {
         AccessState {
+            other_roles: BTreeSet::new(),
             is_enabled: true,
             users: [
                 ("web".to_owned(), [role_of("web")].into()),

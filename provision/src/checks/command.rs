@@ -6,13 +6,13 @@ use clap::{Args, ValueEnum};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::checks;
 use crate::checks::preflight::{CheckOptions, FixMode, findings_and_fixes, has_failed, other_members, show_fix};
-use crate::checks::{self, change};
 use crate::command::CommandError;
-use crate::config::{HttpUrl, Profile, SkippedCheck, Spec};
+use crate::config::{HttpUrl, Profile, SkippedCheck};
 use crate::exit_code::Exit;
-use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
-use crate::invocation::prepare::{WhenMissing, applied_configuration, configuration, lock_host};
+use crate::invocation::arguments::GlobalArguments;
+use crate::invocation::prepare::{WhenMissing, configuration, lock_host};
 use crate::output::{Output, StepStatus};
 
 #[derive(Debug, Default, Args)]
@@ -41,19 +41,9 @@ pub(crate) struct CheckArguments {
     /// Use this run's disk measurements as the new baseline
     #[arg(long)]
     new_baseline: bool,
-    /// Check new settings for a running member: probe no disk, and save no report.
-    #[arg(skip)]
-    settings_only: bool,
 }
 
 impl CheckArguments {
-    pub(crate) fn for_deploy(settings_only: bool) -> CheckArguments {
-        CheckArguments {
-            settings_only,
-            ..CheckArguments::default()
-        }
-    }
-
     pub(crate) fn fixes(&self) -> bool {
         self.fix.is_some()
     }
@@ -109,7 +99,6 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &CheckArguments, output: 
             configuration.source
         ));
     }
-    let names_members = !arguments.peers.is_empty() || arguments.discovery_srv.is_some();
     let mut others = other_members(&spec);
     others.peers.extend(arguments.peers.iter().cloned());
     others.srv_domain = arguments.discovery_srv.clone().or(others.srv_domain);
@@ -126,9 +115,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &CheckArguments, output: 
         others,
         new_baseline: arguments.new_baseline,
         fix,
-        without_disk_probes: arguments.settings_only,
-        without_report: arguments.settings_only,
-        without_surroundings: arguments.settings_only && !names_members && !needs_surroundings(&spec),
+        ..CheckOptions::default()
     };
     let (findings, fixes) = findings_and_fixes(&spec, &options, output)?;
     let failed = has_failed(&findings);
@@ -143,14 +130,6 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &CheckArguments, output: 
         (false, FixMode::Plan) if !fixes.is_empty() => Exit::ChangesPending,
         (false, _) => Exit::Done,
     })
-}
-
-/// Without the applied settings, it is unknown what changes.
-fn needs_surroundings(wanted: &Spec) -> bool {
-    match applied_configuration(&GlobalArguments::for_this_host(ConfigVersion::Applied)) {
-        Ok(Some(applied)) => change::needs_surroundings(&applied.spec, wanted),
-        Ok(None) | Err(_) => true,
-    }
 }
 
 fn undo(global: &GlobalArguments, is_plan: bool, output: &Output) -> Result<Exit, CommandError> {

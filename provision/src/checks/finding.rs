@@ -65,7 +65,20 @@ impl std::fmt::Display for FindingEvent {
             fix,
             ..
         } = self;
-        write!(formatter, "check {check} found {value} (wanted: {threshold}); {fix}")
+        let result = describe_result(check, value);
+        write!(formatter, "{result} (wanted: {threshold}); {fix}")
+    }
+}
+
+/// The start of the value of a check without a result.
+pub(super) const NOT_DETERMINED: &str = "not determined";
+
+/// A clause such as `check cpu.count found 1`.
+pub(crate) fn describe_result(check: &str, value: &str) -> String {
+    // The value may begin with the directory that it is about.
+    match value.split_once(&format!("{NOT_DETERMINED}: ")) {
+        Some((subject, why)) => format!("check {check} is {NOT_DETERMINED}: {subject}{why}"),
+        None => format!("check {check} found {value}"),
     }
 }
 
@@ -105,7 +118,11 @@ impl Finding {
 
     /// The finding as JSON.
     pub(crate) fn to_json(&self) -> Value {
-        json!(FindingEvent {
+        json!(self.to_event())
+    }
+
+    pub(super) fn to_event(&self) -> FindingEvent {
+        FindingEvent {
             check: self.id.name().to_owned(),
             status: self.verdict,
             required: self.is_required,
@@ -114,6 +131,20 @@ impl Finding {
             fix: self.advice.clone(),
             recommendation: self.recommendation.clone(),
             numbers: self.numbers.clone(),
-        })
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn check_without_a_result_has_found_nothing() {
+        assert_eq!(describe_result("cpu.count", "1"), "check cpu.count found 1");
+        assert_eq!(
+            describe_result("disk.device", "node.data_dir: not determined: no device"),
+            "check disk.device is not determined: node.data_dir: no device"
+        );
     }
 }

@@ -26,7 +26,7 @@ use crate::desired::space::DiskUsage;
 use crate::host::clock::sync::{ClockSync, clock_sync};
 use crate::host::disk::device::{PathStorage, inspect_data_disk, inspect_storage};
 use crate::host::network::addresses::own_addresses;
-use crate::host::os_update::{kernel_fallback, reboot_reason};
+use crate::host::os_update::{apt, kernel_fallback, reboot_reason};
 use crate::host::pending_data_device;
 
 /// All measurements. An `Err` says why a value could not be measured.
@@ -88,7 +88,7 @@ pub(crate) struct OtherMembers {
 /// each slow step.
 pub(crate) fn measure(spec: &Spec, options: &CheckOptions, mut progress: impl FnMut(&str)) -> Measurements {
     let (proc, others) = (Path::new("/proc"), &options.others);
-    let (fsync_rounds, commits) = if options.without_disk_probes && !spec.requires_disk_probes() {
+    let (fsync_rounds, commits) = if options.is_read_only || !options.wants_disk_probes(spec) {
         (not_measured(), not_measured())
     } else {
         progress("measuring synced writes to the log's disk");
@@ -123,7 +123,11 @@ pub(crate) fn measure(spec: &Spec, options: &CheckOptions, mut progress: impl Fn
     progress("checking the remaining settings");
     measure_clock(&mut measured);
     measured.load = own_server_load(spec, measured.ports.as_deref(), proc);
-    measured.updates = security_updates();
+    measured.updates = security_updates(if options.is_read_only {
+        &apt::WITHOUT_WRITES
+    } else {
+        &[]
+    });
     measured.reboot_reason = reboot_reason::find();
     measured
 }

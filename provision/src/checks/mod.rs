@@ -7,6 +7,7 @@ mod certificates;
 mod change;
 pub(crate) mod command;
 mod data;
+mod deployment;
 pub(crate) mod evaluate;
 mod finding;
 mod firewall;
@@ -26,10 +27,12 @@ pub(crate) use crate::host::clock::sync::{ClockSync, clock_offset, clock_sync};
 #[cfg(test)]
 pub(crate) use baseline::baseline;
 pub(crate) use data::{DataState, data_state, database_size, divergence, has_data};
+pub(crate) use deployment::{CheckPreview, DeploymentChecks};
 pub(crate) use evaluate::{
-    QUOTA_ADVISED_MAX, class_for_requests, evaluate, fitting_quota, is_quota_too_low, sufficient_quota,
+    QUOTA_ADVISED_MAX, QUOTA_CHECKS, QuotaChange, class_for_requests, evaluate, fitting_quota, is_quota_too_low,
+    sufficient_quota,
 };
-pub(crate) use finding::{Finding, FindingEvent, Verdict};
+pub(crate) use finding::{Finding, FindingEvent, Verdict, describe_result};
 pub(crate) use fix::{Fix, apply_fixes, fixes, recorded_fixes, undo_fixes};
 pub(crate) use measure::{OtherMembers, measure, measure_again, measure_machine, taken_port};
 pub(crate) use report::{BaselineChoice, newest_report, print, save_report};

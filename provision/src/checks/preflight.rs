@@ -7,7 +7,8 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::change::SURROUNDINGS;
-use crate::checks::{self, BaselineChoice, Finding, Fix, OtherMembers, Verdict};
+use super::measure::Measurements;
+use crate::checks::{self, BaselineChoice, Finding, Fix, OtherMembers, QuotaChange, Verdict};
 use crate::client::listed_by_dns;
 use crate::command::{CommandError, Failure};
 use crate::config::{CheckId, Cluster, Spec};
@@ -26,6 +27,15 @@ pub(crate) struct CheckOptions {
     pub(crate) without_report: bool,
     /// Neither measures nor reports the checks of the [`SURROUNDINGS`].
     pub(crate) without_surroundings: bool,
+    /// Whether the measurements must write nothing, even if a required check then has no result.
+    pub(crate) is_read_only: bool,
+    pub(crate) quota: QuotaChange,
+}
+
+impl CheckOptions {
+    pub(super) fn wants_disk_probes(&self, spec: &Spec) -> bool {
+        !self.without_disk_probes || spec.requires_disk_probes()
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -107,18 +117,27 @@ pub(crate) fn passes(spec: &Spec, output: &Output) -> Result<bool, CommandError>
     Ok(false)
 }
 
+pub(super) fn measured_findings(spec: &Spec, options: &CheckOptions, output: &Output) -> (Measurements, Vec<Finding>) {
+    let bar = output.bar("check");
+    let measured = checks::measure(spec, options, |what| bar.message(what));
+    bar.clear();
+
+    let mut findings = checks::evaluate(spec, &measured);
+    if options.without_surroundings {
+        findings.retain(|finding| !SURROUNDINGS.contains(&finding.id));
+    }
+    for finding in &mut findings {
+        options.quota.revise(finding, spec, &measured);
+    }
+    (measured, findings)
+}
+
 pub(crate) fn findings_and_fixes(
     spec: &Spec,
     options: &CheckOptions,
     output: &Output,
 ) -> Result<(Vec<Finding>, Vec<Fix>), CommandError> {
-    let bar = output.bar("check");
-    let mut measured = checks::measure(spec, options, |what| bar.message(what));
-    bar.clear();
-    let mut findings = checks::evaluate(spec, &measured);
-    if options.without_surroundings {
-        findings.retain(|finding| !SURROUNDINGS.contains(&finding.id));
-    }
+    let (mut measured, mut findings) = measured_findings(spec, options, output);
     let fixes = checks::fixes(spec, &measured, &findings);
     if options.fix != FixMode::No {
         run_fixes(&fixes, options.fix, output)?;

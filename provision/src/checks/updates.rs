@@ -15,12 +15,12 @@ pub(crate) struct SecurityUpdates {
     pub(crate) lists_date: u64,
 }
 
-pub(super) fn security_updates() -> Result<SecurityUpdates, MeasureError> {
+pub(super) fn security_updates(apt_options: &[&str]) -> Result<SecurityUpdates, MeasureError> {
     if !apt::is_installed() {
         return Err(MeasureError::NoApt);
     }
     let lists_date = apt::security_lists_date().ok_or(MeasureError::NoSecurityList)?;
     // apt's messages have several lines, which do not fit into the report.
-    let packages = apt::pending(APT_TIMEOUT).map_err(|_| MeasureError::AptFailed)?;
+    let packages = apt::pending(apt_options, APT_TIMEOUT).map_err(|_| MeasureError::AptFailed)?;
     Ok(SecurityUpdates { packages, lists_date })
 }

@@ -58,8 +58,8 @@ Exit codes:
   0 done, or nothing to do          5 deferred, or a lock is held
   1 failed                          6 the member is not healthy
   2 a check of the host failed      7 partly done; run again to resume
-  3 bad configuration or usage      8 refused, data could be lost
-  4 changes pending, or drift       9 verification failed";
+  3 bad configuration or usage      8 refused: unsafe, or needs a flag
+  4 changes are pending             9 verification failed";
 
 /// Sets up machines and bakes images that run holdfast
 #[derive(Debug, Parser)]

@@ -136,7 +136,7 @@ mod tests {
     /// A new request is refused unless it is added here, after a review of what it does and returns.
     #[test]
     fn only_the_reviewed_requests_are_served() {
-        let reviewed = ["Inspect", "Plan"];
+        let reviewed = ["Inspect", "Plan", "PreviewChecks", "Rehearse", "FindDrift"];
         let names = request::HANDLERS.into_iter().flatten().map(|handler| handler.name);
         for name in names.filter(|name| !reviewed.contains(name)) {
             assert_refused(&Query::Request {

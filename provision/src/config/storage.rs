@@ -5,6 +5,7 @@ use super::raw::{CompactionMode, RawCompaction, RawStorage, span_of, spanned_or}
 use super::spanned::Spanned;
 use super::{ByteSize, TimeSpan};
 
+pub(crate) const QUOTA_DEFAULT: ByteSize = ByteSize::from_gib(2);
 /// Smallest useful quota: the database file grows in steps of this size.
 pub(crate) const QUOTA_MIN: ByteSize = ByteSize::from_mib(16);
 
@@ -19,7 +20,7 @@ pub(crate) enum Compaction {
 }
 
 pub(super) fn check_storage(raw: &RawStorage, validator: &mut Validator<'_>) -> (ByteSize, Compaction, u64) {
-    let quota = spanned_or(raw.quota.as_ref(), ByteSize::from_gib(2));
+    let quota = spanned_or(raw.quota.as_ref(), QUOTA_DEFAULT);
     if quota < QUOTA_MIN {
         let message = format!("storage.quota = \"{quota}\" is too small; at least {QUOTA_MIN}");
         validator.reject(span_of(raw.quota.as_ref()), message);

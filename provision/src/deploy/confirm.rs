@@ -6,6 +6,7 @@ use provision_base::text::pluralize;
 use serde_json::json;
 
 use super::context::Context;
+use super::drift::Drift;
 use super::execute::describe;
 use super::observe::{Host, SettingChange};
 use super::plan::Plan;
@@ -14,13 +15,14 @@ use super::plan::securing::Round;
 use crate::cluster_file::checkout;
 use crate::cluster_file::history::{History, Origin, is_about};
 use crate::command::guard::{self, Consent, Loss};
-use crate::command::{CommandError, Hint};
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::size_warning;
 use crate::deploy::results::DeploymentPlan;
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 
 pub(super) const PACKAGES: &str = "deploy.packages";
+const IN_SYNC: &str = "In sync: nothing to do.";
 
 /// Passes if the operator consents to all `losses`, with flags or on a terminal.
 pub(crate) fn require_consent(
@@ -128,49 +130,101 @@ pub(crate) fn show_notes(context: &Context<'_>, hosts: &[Host], plan: &Plan<'_>)
     }
 }
 
-/// Ends a run with `--plan`. It fails, after the steps are shown, if the run itself would need further flags.
-pub(crate) fn show_plan(
+/// What `--plan` has found out about the deployment.
+#[derive(Default)]
+pub(super) struct Preview {
+    /// Each step has its host, if the run knows that.
+    pub(super) steps: Vec<(Option<String>, String)>,
+    pub(super) is_partial: bool,
+    /// The checks that only the deployment can run.
+    pub(super) unchecked: BTreeSet<String>,
+}
+
+/// Prints the steps that would change a host, and returns them.
+pub(super) fn show_plan(
     context: &Context<'_>,
     hosts: &[Host],
     plan: &Plan<'_>,
-    client_steps: &[(String, String)],
-    unchecked_steps: usize,
-    consents: &[Consent],
-) -> Result<Exit, CommandError> {
-    let output = context.output;
+    client_steps: Vec<(String, String)>,
+) -> Vec<(Option<String>, String)> {
     show_settings(context, hosts);
-    let mut count = unchecked_steps;
-    for step in &plan.steps {
+    let mut steps = Vec::new();
+    let mut show = |host: &str, phase: &str, text: String| {
+        context.show(StepStatus::Pending, host, phase, &text);
+        steps.push((Some(host.to_owned()), text));
+    };
+    for step in plan.steps.iter().filter(|step| !step.action.is_check()) {
         for host in &step.hosts {
             let (phase, text) = describe(context, &step.action, host);
-            context.show(StepStatus::Pending, host.name(), phase, &text);
-            count += 1;
+            show(host.name(), phase, text);
         }
     }
     for host in &plan.second_round {
-        let text = format!("{}, restart the member", Round::Second);
-        context.show(StepStatus::Pending, host.name(), "config", &text);
-        count += 1;
+        show(host.name(), "config", format!("{}, restart the member", Round::Second));
     }
     for (host, text) in client_steps {
-        context.show(StepStatus::Pending, host, CLIENTS, text);
-        count += 1;
+        show(&host, CLIENTS, text);
     }
     show_notes(context, hosts, plan);
-    require_flags(&plan.losses, consents)?;
-    output.result(DeploymentPlan {
-        in_sync: count == 0,
-        steps: count,
-        partial: plan.is_partial,
-    });
-    if count == 0 {
-        output.line("In sync: nothing to do.");
-        return Ok(Exit::Done);
+    steps
+}
+
+pub(super) fn show_drift(context: &Context<'_>, drift: &[Drift]) {
+    const PHASE: &str = "drift";
+    let of_hosts = drift
+        .iter()
+        .filter_map(|drift| Some((drift.host.as_deref()?, drift.to_string())));
+    context.show_once(StepStatus::Warning, PHASE, of_hosts);
+    for drift in drift.iter().filter(|drift| drift.host.is_none()) {
+        for line in drift.to_string().lines() {
+            context.warn(PHASE, line);
+        }
     }
-    if plan.is_partial {
-        output.line("Further steps are determined once these members run.");
+}
+
+/// Ends a run with `--plan`. Only its steps decide the exit code.
+pub(super) fn end_plan(context: &Context<'_>, preview: Preview, drift: Vec<Drift>) -> Exit {
+    let (output, count, is_partial) = (context.output, preview.steps.len(), preview.is_partial);
+    let has_drift = !drift.is_empty();
+    output.result(plan_result(preview, drift));
+    if count == 0 {
+        output.line(if has_drift {
+            "Nothing to deploy, but see the drift above. With --strict, the plan fails on it."
+        } else {
+            IN_SYNC
+        });
+        return Exit::Done;
+    }
+    if is_partial {
+        output.line("Further steps are determined, and checked, once these members run.");
     }
     let steps = pluralize(count, "step");
     output.line(&format!("{steps} pending. Next: the same command without --plan"));
-    Ok(Exit::ChangesPending)
+    Exit::ChangesPending
+}
+
+/// Ends a run with `--plan --strict`, whose `drift` includes the steps.
+pub(super) fn end_strict_plan(context: &Context<'_>, preview: Preview, drift: Vec<Drift>) -> Exit {
+    let (output, count) = (context.output, drift.len());
+    output.result(plan_result(preview, drift));
+    if count == 0 {
+        output.line(IN_SYNC);
+        return Exit::Done;
+    }
+    let differences = pluralize(count, "difference");
+    let deploy = shell_command!["provision", "deploy", context.file_argument()];
+    output.line(&format!(
+        "Not in sync: {differences}. Next: remove any drift as its line says, and for pending steps run: {deploy}"
+    ));
+    Exit::ChangesPending
+}
+
+fn plan_result(preview: Preview, drift: Vec<Drift>) -> DeploymentPlan {
+    DeploymentPlan {
+        in_sync: preview.steps.is_empty() && drift.is_empty(),
+        steps: preview.steps.len(),
+        partial: preview.is_partial,
+        unchecked: preview.unchecked,
+        drift,
+    }
 }

@@ -1,6 +1,8 @@
 //! Observes, plans, confirms and executes, until the hosts match the file.
 
+use super::confirm::Preview;
 use super::context::Context;
+use super::drift::{self, Drift};
 use super::observe::{Host, RecoveryRecord, enter_round, find_backups, observe};
 use super::plan::applications::{self, AccessPlan, PHASE as CLIENTS};
 use super::plan::{self, Action, CaIdentity, Intent, Plan};
@@ -12,6 +14,7 @@ use crate::command::rerun::same_command;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
+use crate::setup::warning::WarningTopic;
 
 pub(crate) const RESTART_CLIENTS: &str = "The cluster continues at a new revision, so restart the clients that watch.";
 
@@ -24,6 +27,8 @@ const ROUNDS_MAX: usize = 7;
 pub(crate) struct Run {
     pub(crate) intent: Intent,
     pub(crate) is_preview: bool,
+    /// Whether the preview fails on drift.
+    pub(crate) is_strict: bool,
     /// Whether the command is a restore or a recovery.
     pub(crate) is_recovery: bool,
     /// Whether the command has made the first backup itself.
@@ -90,22 +95,68 @@ pub(crate) fn with_next_step(context: &Context<'_>, failure: CommandError) -> Co
 
 pub(crate) fn converge(context: &Context<'_>, run: &mut Run) -> Result<Exit, CommandError> {
     if run.is_preview {
-        let mut hosts = run.observe(context)?;
-        let unchecked_steps = read_only::complete(context, &mut hosts);
-        let plan = plan_round(context, run, &hosts)?;
-        let client_steps = preview_clients(context, &hosts, &plan)?;
-        return confirm::show_plan(
-            context,
-            &hosts,
-            &plan,
-            &client_steps,
-            unchecked_steps,
-            &run.intent.consents,
-        );
+        return preview(context, run);
     }
 
     let hosts = converge_members(context, run)?;
     finish(context, run, &hosts)
+}
+
+/// `--plan`: fails as the deployment would before its first change. With `--strict`, that failure is drift too.
+fn preview(context: &Context<'_>, run: &mut Run) -> Result<Exit, CommandError> {
+    let mut hosts = run.observe(context)?;
+    let mut found = drift::find(context, &hosts);
+    confirm::show_drift(context, &found);
+    for host in &mut hosts {
+        // The drift has these units.
+        host.plan_warnings
+            .retain(|warning| warning.topic != WarningTopic::Disabled);
+    }
+
+    let mut preview = Preview::default();
+    let untried = read_only::complete(context, &mut hosts);
+    preview.steps.extend(untried.into_iter().map(|text| (None, text)));
+    let verdict = preview_round(context, run, &hosts, &mut preview);
+    if !run.is_strict {
+        verdict?;
+        return Ok(confirm::end_plan(context, preview, found));
+    }
+
+    let refusal = Vec::from_iter(verdict.err().as_ref().map(Drift::refusal));
+    confirm::show_drift(context, &refusal);
+    let file = context.file_argument();
+    found.extend(
+        preview
+            .steps
+            .iter()
+            .map(|(host, text)| Drift::pending(host.clone(), text, &file)),
+    );
+    found.extend(refusal);
+    Ok(confirm::end_strict_plan(context, preview, found))
+}
+
+/// Takes the steps of [`converge_members`] and [`execute_round`] in their order, as far as they change nothing.
+fn preview_round(
+    context: &Context<'_>,
+    run: &mut Run,
+    hosts: &[Host],
+    preview: &mut Preview,
+) -> Result<(), CommandError> {
+    let plan = plan_round(context, run, hosts)?;
+    let client_steps = if run.is_strict {
+        // The certificates on this machine are not a part of the cluster.
+        on_signer(hosts, &plan, plan_access(context, hosts, &plan)?.changes)
+    } else {
+        preview_clients(context, hosts, &plan)?
+    };
+    preview
+        .steps
+        .extend(confirm::show_plan(context, hosts, &plan, client_steps));
+    preview.is_partial = plan.is_partial;
+
+    confirm::require_flags(&plan.losses, &run.intent.consents)?;
+    preview.unchecked = execute::preview_checks(context, &plan)?;
+    execute::rehearse(context, &plan.steps)
 }
 
 /// Returns the hosts once no step is left for their members.
@@ -189,13 +240,13 @@ fn plan_access<'a>(context: &Context<'_>, hosts: &'a [Host], plan: &Plan<'a>) ->
 
 fn execute_round(context: &Context<'_>, run: &Run, hosts: &[Host], plan: &Plan<'_>) -> Result<(), CommandError> {
     // A file that fails the checks is not recorded, so going back from it needs no consent.
-    let check_count = plan
-        .steps
-        .iter()
-        .take_while(|step| step.action == Action::Check)
-        .count();
+    let check_count = plan.steps.iter().take_while(|step| step.action.is_check()).count();
     let (checks, changes) = plan.steps.split_at(check_count);
     execute::steps(context, checks)?;
+    // A recovery gets as far as it can.
+    if !run.is_recovery && context.changes() == 0 {
+        execute::rehearse(context, changes)?;
+    }
 
     // A recovery with the deployed file is no deployment: after an interruption, the diagnosis names the recovery again.
     let history = History::newest(hosts.iter().map(|host| &host.history), &context.file);
@@ -253,12 +304,12 @@ pub(crate) fn preview_clients<'a>(
         .flat_map(execute::Credentials::due)
         .map(|name| format!("issue a new certificate for {name}"));
 
+    Ok(on_signer(hosts, plan, changes.into_iter().chain(renewals)))
+}
+
+fn on_signer(hosts: &[Host], plan: &Plan<'_>, steps: impl IntoIterator<Item = String>) -> Vec<(String, String)> {
     let host = plan.signer.unwrap_or(&hosts[0]).name();
-    Ok(changes
-        .into_iter()
-        .chain(renewals)
-        .map(|text| (host.to_owned(), text))
-        .collect())
+    steps.into_iter().map(|text| (host.to_owned(), text)).collect()
 }
 
 /// The steps that need all members.

@@ -14,6 +14,7 @@ pub(crate) mod commands;
 pub(crate) mod confirm;
 pub(crate) mod context;
 pub(crate) mod converge;
+mod drift;
 pub(crate) mod execute;
 mod going_back;
 mod image_defaults;

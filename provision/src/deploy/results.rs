@@ -1,12 +1,13 @@
 //! The results of the commands that work on a cluster's file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
+use super::drift::Drift;
 use crate::backup::BackupMeta;
 use crate::config::{ClusterId, MemberId};
 use crate::diagnosis::{DiagnosisJson, DiskLoss, Finding};
@@ -15,11 +16,15 @@ use crate::maintenance::commands::update_os::UpdateResult;
 /// The result of `--plan`.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct DeploymentPlan {
-    /// Whether there is nothing to do.
+    /// Whether there are neither steps nor drift.
     pub(super) in_sync: bool,
     pub(super) steps: usize,
     /// Whether further steps can be determined only after these.
     pub(super) partial: bool,
+    /// The checks that only the deployment runs, because their probe writes to the disk.
+    pub(super) unchecked: BTreeSet<String>,
+    /// With `--strict`, it also has the pending steps and the refusal of a deployment.
+    pub(super) drift: Vec<Drift>,
 }
 
 #[derive(Serialize, JsonSchema)]

@@ -15,6 +15,7 @@ use crate::config::{
 use crate::host::EffectiveSettings;
 
 pub(crate) mod config_management;
+pub(crate) mod defrag_timers;
 mod dropped;
 mod effective;
 pub(crate) mod etcd;
@@ -52,6 +53,12 @@ const AUTO_TLS_FLAGS: [&str; 2] = ["auto-tls", "peer-auto-tls"];
 const DISCOVERY_PREFIX: &str = "discovery";
 /// The quota in place of none: the largest supported one. The checks and alerts of a host need a quota.
 const LARGEST_QUOTA: ByteSize = ByteSize::from_gib(16);
+
+/// Whether an adoption has written this drop-in of the server's unit. The operator may edit the inherited ones.
+pub(crate) fn is_own_drop_in(path: &str, text: &str) -> bool {
+    let is_inherited = [inheritance::DROP_IN_FILE, network_filter::FILTER_FILE].contains(&path);
+    (is_inherited && text.starts_with(stand_in::HEADER)) || ownership::is_hooks_drop_in(path, text)
+}
 
 /// The settings of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]

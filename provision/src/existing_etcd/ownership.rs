@@ -36,6 +36,12 @@ fn drop_in(stand_in: Option<&str>) -> String {
     format!("{HEADER}{}{HOOKS}", wants.unwrap_or_default())
 }
 
+/// Whether this is the drop-in with the hooks, for any stand-in.
+pub(super) fn is_hooks_drop_in(path: &str, text: &str) -> bool {
+    let stand_in = text.lines().find_map(|line| line.strip_prefix("Wants="));
+    path == DROP_IN_FILE && text == drop_in(stand_in)
+}
+
 pub(super) fn has_hooks(stand_in: Option<&str>) -> bool {
     std::fs::read_to_string(DROP_IN_FILE).is_ok_and(|text| text == drop_in(stand_in))
 }

@@ -17,6 +17,7 @@ boot_from_image() {
     local tree=$WORK/$1
     install -m 0644 "$HOME_DIR"/holdfast_*.deb "$tree/root/holdfast.deb"
     write_lines "$1" /root/image.toml "${IMAGE_SETTINGS[@]}"
+    write_lines "$1" /etc/systemd/system/holdfast-backup.service.d/proxy.conf '[Service]' 'Environment=no_proxy=*'
     expect 0 "" "$1" dpkg --install /root/holdfast.deb
     expect 0 "now the image" "$1" provision image install /root/image.toml --yes
     kill_container "$1"
@@ -57,8 +58,11 @@ seeds_and_deploy_keep_the_baked_settings() {
     operate 0 "is healthy" "provision deploy cluster.toml"
     operate 0 hello ". cluster.secrets/clients/web/client.env && holdfast put /web/a hello && holdfast get /web/a"
     has_baked_settings "${NODES[@]}"
-    operate 0 "In sync" "provision deploy cluster.toml --plan"
+    operate 0 "In sync" "provision deploy cluster.toml --plan --strict"
     [[ $OUTPUT != *"images differ"* ]] || fail "the hosts have the same image:"$'\n'"$OUTPUT"
+
+    echo '# mine' >>"$WORK/db-1/etc/systemd/system/holdfast-backup.service.d/proxy.conf"
+    operate 4 "proxy.conf of the image was edited" "provision deploy cluster.toml --plan --strict"
 }
 
 file_overrides_a_baked_setting_until_it_is_removed() {

@@ -51,7 +51,10 @@ deployment_creates_the_read_only_login() {
     operate 0 "" "provision deploy cluster.toml"
     [[ $OUTPUT != *restart* ]] || fail "the login has cost a restart: $OUTPUT"
     propose
-    plan_read_only 0 "In sync"
+    expect 0 "" db-2 touch /etc/holdfast/defrag.disabled
+    plan_read_only 4 "db-2: /etc/holdfast/defrag.disabled" --strict
+    expect 0 "" db-2 rm /etc/holdfast/defrag.disabled
+    plan_read_only 0 "In sync" --strict
     said "whether the hosts have this file's secret in server.flags.discovery-password"
     read_only 0 Healthy "provision status --cluster cluster.toml --read-only"
 }
@@ -73,6 +76,7 @@ read_only_plan_agrees_with_the_full_one() {
     same_plan 4 -e 's|^write = .*|write = ["/web/", "/more/"]|'
     same_plan 4 -e 's/^\[deploy\]/[listen]\nmetrics = ["http:\/\/127.0.0.1:2381"]\n\n&/'
     said "whether it can take the new listen.metrics"
+    same_plan 2 -e 's/^\[preflight\]/&\nrequire = ["disk.scheduler"]/'
     same_plan 8 -e '/^\[\[clients\]\]/,$d'
 }
 

@@ -108,6 +108,7 @@ previous_release_is_upgraded_under_load() {
     edit 's/^\[tls\]/&\nrequire_users = true/'
     operate 0 "enable authentication" "provision deploy cluster.toml"
     expect_version "$version"
+    operate 0 "In sync" "provision deploy cluster.toml --plan --strict"
     expect_only_key "$HOME_DIR/cluster.secrets/ca.key" "${NODES[@]}"
     wait_for_writes
     operate 0 "$version" "provision status --cluster cluster.toml"

@@ -8,7 +8,8 @@ use provision_base::image_release::{ImageRelease, OS_RELEASE};
 use serde_json::json;
 
 use crate::clock;
-use crate::host::{HostError, file_error};
+use crate::host::systemd::drop_in_origin::{IMAGE_RECORD, image_record};
+use crate::host::{HostError, Target, file_error};
 use crate::output::{Output, StepStatus};
 use crate::paths::{IMAGE_LAYERS, NODE_EXPORTER, UNIT_DIR};
 use crate::setup::first_boot_state::write;
@@ -41,6 +42,7 @@ pub(super) fn install(output: &Output) -> Result<(), HostError> {
         let drop_in = format!("{UNIT_DIR}/{service}.service.d/10-image.conf");
         write_unless_present(&drop_in, include_str!("files/10-image.conf"))?;
     }
+    write(IMAGE_RECORD, &image_record(&Target::Live)?, 0o644)?;
 
     write_unless_present("/etc/profile.d/holdfast.sh", include_str!("files/holdfast.sh"))?;
     write_unless_present(

@@ -5,19 +5,21 @@ mod disk;
 mod machine;
 mod network;
 mod quota;
+mod quota_change;
 mod sizing;
 pub(crate) mod trend;
 mod updates;
 
 use std::time::Duration;
 
-use super::finding::{Finding, Verdict};
+use super::finding::{Finding, NOT_DETERMINED, Verdict};
 use super::measure::Measurements;
 use crate::config::{CheckId, Day, Profile, Spec};
 pub(in crate::checks) use disk::LOW_LATENCY_SCHEDULERS;
 pub(crate) use machine::QUOTA_ADVISED_MAX;
 pub(in crate::checks) use machine::SLOW_GOVERNORS;
 pub(crate) use quota::{fitting_quota, is_quota_too_low, sufficient_quota};
+pub(crate) use quota_change::{QUOTA_CHECKS, QuotaChange};
 pub(crate) use sizing::class_for_requests;
 
 /// The findings in the order of the report.
@@ -128,7 +130,7 @@ fn downgrade_in_dev(finding: &mut Finding, spec: &Spec) {
 }
 
 fn unknown(id: CheckId, threshold: &str, why: impl std::fmt::Display) -> Finding {
-    let value = format!("not determined: {why}");
+    let value = format!("{NOT_DETERMINED}: {why}");
     Finding::new(id, Verdict::Unknown, value, threshold)
 }
 

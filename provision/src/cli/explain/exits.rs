@@ -13,11 +13,13 @@ pub(super) fn meaning(exit: Exit) -> &'static str {
         Exit::Failed => "failed, for a reason that no other code covers",
         Exit::CheckFailed => "a check of the host failed; nothing was changed",
         Exit::BadConfiguration => "the configuration or the command line is invalid; nothing was changed",
-        Exit::ChangesPending => "changes are pending, or a file was edited by hand",
+        Exit::ChangesPending => {
+            "changes are pending; also an edited file in the plan of one host, and any drift with deploy --plan --strict"
+        }
         Exit::Deferred => "deferred: a lock is held, or a condition is not met",
         Exit::Unhealthy => "the member or the cluster is not healthy",
         Exit::PartlyDone => "only part of the work is done",
-        Exit::RefusedForSafety => "refused, because data, access or protection could be lost",
+        Exit::RefusedForSafety => "refused, because data, access, protection or a change made on a host could be lost",
         Exit::VerificationFailed => "the result failed its verification",
     }
 }
@@ -46,7 +48,7 @@ fn what_to_do(exit: Exit) -> &'static str {
             "The message names the file, the line and the closest known name. provision explain SECTION.KEY describes a setting."
         }
         Exit::ChangesPending => {
-            "provision plan lists the steps; provision apply executes them. A file that was edited by hand is overwritten only with --overwrite-drift, which keeps a copy beside it. To keep the edit, add it to the configuration."
+            "provision plan lists the steps; provision apply executes them. In a cluster, provision deploy does both, and its plan says how to remove each drift. A file that was edited by hand is overwritten only with --overwrite-drift, which keeps a copy beside it. To keep the edit, add it to the configuration."
         }
         Exit::Deferred => {
             "Nothing is broken, and the systemd units count this code as success. Run the command later, or wait for the timer. The message names the holder of the lock or the condition."
@@ -58,7 +60,7 @@ fn what_to_do(exit: Exit) -> &'static str {
             "Read which step failed, correct the cause and run the same command again: it resumes where it stopped. A repeated provision deploy --restore does not restore a second time."
         }
         Exit::RefusedForSafety => {
-            "The message says which data is at risk, and which command performs the operation anyway. Create a backup first."
+            "The message says what is at risk, and which flag or command performs the operation anyway. If data is at risk, create a backup first."
         }
         Exit::VerificationFailed => {
             "Do not use the result. For a backup: check whether the disk is full or failing, then create another. For an image: the report names the failed check."

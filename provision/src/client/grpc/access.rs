@@ -33,6 +33,9 @@ pub(crate) struct AccessState {
     /// The users of applications that were removed. Absent before 0.6.0.
     #[serde(default)]
     pub(crate) revoked: BTreeSet<String>,
+    /// The roles that are neither `root` nor written by `provision`. Absent before 0.6.0.
+    #[serde(default)]
+    pub(crate) other_roles: BTreeSet<String>,
 }
 
 /// A permission for a range of keys.
@@ -136,10 +139,9 @@ impl MemberClient {
             .call("RoleList", timeout, auth.role_list(AuthRoleListRequest {}))?
             .roles
         {
-            state
-                .revoked
-                .extend(role.strip_prefix(REVOKED_ROLE_PREFIX).map(str::to_owned));
-            if let Some(user) = role.strip_prefix(MANAGED_ROLE_PREFIX).map(str::to_owned) {
+            if let Some(user) = role.strip_prefix(REVOKED_ROLE_PREFIX) {
+                state.revoked.insert(user.to_owned());
+            } else if let Some(user) = role.strip_prefix(MANAGED_ROLE_PREFIX).map(str::to_owned) {
                 let response = self.call("RoleGet", timeout, auth.role_get(AuthRoleGetRequest { role }))?;
                 let grants = response.perm.into_iter().map(|it| Grant {
                     key: it.key.into(),
@@ -147,6 +149,8 @@ impl MemberClient {
                     kind: it.perm_type,
                 });
                 state.managed.insert(user, grants.collect());
+            } else if role != ROOT {
+                state.other_roles.insert(role);
             }
         }
         for name in self

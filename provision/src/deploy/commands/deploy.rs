@@ -23,12 +23,15 @@ pub(crate) struct DeployArguments {
     /// The cluster's file, as for the other commands
     #[arg(long, hide = true, conflicts_with = "file")]
     cluster: Option<PathBuf>,
-    /// Print the plan and change nothing
+    /// Print the plan, run the checks that write nothing, and change nothing
     #[arg(long, visible_alias = "dry-run")]
     plan: bool,
     /// With --plan: log in with one of cluster.read_only_keys, which needs no sudo
     #[arg(long, requires = "plan", conflicts_with_all = ["restore", "adopt", "downgrade"])]
     read_only: bool,
+    /// With --plan: exit with code 4 on any drift, such as a disabled timer, a drop-in or a user that the file lacks
+    #[arg(long, requires = "plan", conflicts_with = "restore")]
+    strict: bool,
     /// Remove this member, which is no longer in the file; can be repeated
     #[arg(long, value_name = "NAME")]
     remove: Vec<String>,
@@ -97,7 +100,9 @@ impl DeployArguments {
     pub(crate) fn open<'a>(&self, output: &'a Output) -> Result<(Context<'a>, Run), CommandError> {
         let file = self.read_file()?;
         let context = Context::open(file, self.options(), output).map_err(CommandError::before_any_change)?;
-        Ok((context, Run::new(self.intent(), self.plan)))
+        let mut run = Run::new(self.intent(), self.plan);
+        run.is_strict = self.strict;
+        Ok((context, run))
     }
 
     fn options(&self) -> Options {

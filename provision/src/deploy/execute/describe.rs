@@ -21,8 +21,8 @@ pub(crate) fn describe(context: &Context<'_>, action: &Action<'_>, host: &Host) 
         format!("apply the configuration{restart}")
     };
     let (phase, text) = match action {
-        Action::Check if host.checks_only_settings() => ("check", "check that the new settings suit the host"),
-        Action::Check => ("check", "check the host and its network to the others"),
+        Action::Check(_) if host.checks_only_settings() => ("check", "check that the new settings suit the host"),
+        Action::Check(_) => ("check", "check the host and its network to the others"),
         Action::Install => ("package", &*format!("install version {version}")),
         Action::InstallSecrets => ("backup", "copy the files for the access to the bucket"),
         Action::Adopt => ("adopt", "replace etcd with holdfast, on the same data"),

@@ -6,9 +6,11 @@ mod credentials;
 mod describe;
 mod finish;
 mod record;
+mod rehearsal;
 mod retirement;
 
 pub(crate) use certificates::{copy_authority, delete_saved_ca, read_authority_file, save_ca, write_authority_file};
+pub(crate) use check::preview_checks;
 pub(crate) use credentials::Credentials;
 pub(crate) use describe::describe;
 pub(crate) use finish::{
@@ -16,11 +18,12 @@ pub(crate) use finish::{
     write_and_read_key,
 };
 pub(crate) use record::{record_deployment, recorded};
+pub(crate) use rehearsal::rehearse;
 pub(crate) use retirement::{BucketSecret, delete_bucket_secrets, retire};
 
 use super::context::Context;
 use super::observe::Host;
-use super::plan::{Action, Step};
+use super::plan::{Action, Step, is_known_member};
 use super::requests::{Change, ExportSecret, ImportSecret, NewRecipient};
 use crate::client::parallel_map;
 use crate::clock;
@@ -64,7 +67,7 @@ fn execute_and_count<'a>(
     let result = execute_step(context, step, warnings);
     let is_refused = |error: &CommandError| error.exit() == Exit::RefusedForSafety;
     let is_unchanged = step.hosts.len() == 1 && result.as_ref().is_err_and(is_refused);
-    if step.action != Action::Check && !is_unchanged {
+    if !step.action.is_check() && !is_unchanged {
         context.count_change();
     }
     result
@@ -94,7 +97,7 @@ fn execute_step<'a>(
         let (phase, text) = describe(context, action, host);
         let status = match (&warnings, action) {
             (Err(_), _) => StepStatus::Failed,
-            (Ok(_), Action::Check) => StepStatus::Ok,
+            (Ok(_), Action::Check(_)) => StepStatus::Ok,
             (Ok(_), _) => StepStatus::Changed,
         };
         context.show_timed(status, host.name(), phase, &text, Some(elapsed));
@@ -110,7 +113,7 @@ impl Task<'_> {
         let wait = context.options.wait;
         let overwrites = self.overwrites();
         match action {
-            Action::Check => return check::run(context, host, self.progress),
+            Action::Check(quota) => return check::run(context, host, *quota, self.progress),
             Action::Install => self.install()?,
             Action::InstallSecrets => self.install_secrets()?,
             Action::Adopt => self.send(&Change::Adopt {
@@ -161,10 +164,11 @@ impl Task<'_> {
         !self.host.drifted.is_empty()
     }
 
-    /// The plan has checked the empty hosts, and the running members whose settings change. A second check could fail
-    /// after other hosts were changed. No check may keep a recovery from starting a member.
+    /// The plan has the checks of the empty hosts and of the members. A second check could fail after other hosts were
+    /// changed. No check may keep a recovery from starting a member.
     fn is_checked(&self) -> bool {
-        !self.host.state.has_data || self.host.state.member.is_some() || self.host.entry().keeps_settings
+        let (host, state) = (self.host, &self.host.state);
+        !state.has_data || is_known_member(host) || state.member.is_some() || host.entry().keeps_settings
     }
 
     fn send(&self, request: &Change) -> Result<(), CommandError> {

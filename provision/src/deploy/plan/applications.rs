@@ -112,7 +112,7 @@ pub(crate) fn plan_for_recovery<'a>(file: &ClusterFile, hosts: &'a [Host], signe
 }
 
 /// The users, or why they are unknown. All members have the same, so any host that could list them will do.
-fn present_access(hosts: &[Host]) -> (AccessState, Option<String>) {
+pub(crate) fn present_access(hosts: &[Host]) -> (AccessState, Option<String>) {
     let reports = hosts.iter().filter_map(|host| host.state.access.clone());
     match reports.reduce(Result::or).transpose() {
         Ok(state) => (state.unwrap_or_default(), None),

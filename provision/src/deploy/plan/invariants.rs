@@ -16,6 +16,7 @@ use crate::pki::RotationPhase;
 pub(super) fn assert_deployment(plan: &Plan<'_>, hosts: &[Host], intent: &Intent) {
     assert_nothing_is_discarded_without_consent(plan, hosts, intent);
     assert_one_member_changes_at_a_time(&plan.steps, hosts);
+    assert_checks_come_first(&plan.steps);
     assert_lost_members_leave_first(&plan.steps);
     assert_no_cluster_is_created_over_data(plan, hosts, intent);
     assert_members_can_dial_each_other(plan, hosts);
@@ -54,7 +55,7 @@ pub(super) fn assert_preparation(plan: &Plan<'_>, hosts: &[Host], intent: &Inten
     for Step { action, .. } in &plan.steps {
         let sets_up_host = matches!(
             action,
-            Action::Check | Action::Install | Action::InstallSecrets | Action::Apply { .. }
+            Action::Check(_) | Action::Install | Action::InstallSecrets | Action::Apply { .. }
         );
         assert!(
             sets_up_host || provides_certificates(action),
@@ -187,7 +188,7 @@ fn assert_one_member_changes_at_a_time(steps: &[Step<'_>], hosts: &[Host]) {
             Action::Adopt | Action::Upgrade | Action::Apply { .. } | Action::FinishRecovery => true,
             Action::Join | Action::Replace | Action::Remove(_) | Action::RemoveLost(_) => true,
             Action::Bootstrap => step.hosts.iter().any(is_serving),
-            Action::Check | Action::Install | Action::InstallSecrets => false,
+            Action::Check(_) | Action::Install | Action::InstallSecrets => false,
             Action::DiscardCertificates | Action::RestoreCa | Action::InitCa | Action::GetCertificates(_) => false,
         };
         assert!(
@@ -195,6 +196,12 @@ fn assert_one_member_changes_at_a_time(steps: &[Step<'_>], hosts: &[Host]) {
             "{step:?} changes several members at once"
         );
     }
+}
+
+/// A preview runs the checks on unchanged hosts, so only then does it have the verdict of the deployment.
+fn assert_checks_come_first(steps: &[Step<'_>]) {
+    let is_in_order = steps.is_sorted_by_key(|step| !step.action.is_check());
+    assert!(is_in_order, "a host is checked after a change");
 }
 
 /// No host can join while a member is down.

@@ -2,7 +2,10 @@
 
 use super::certificates::LostCa;
 use super::standing::{self, Standing};
-use super::{Action, Intent, Plan, certificates, has_moved, identity, leader_last, running_cluster, securing, select};
+use super::{
+    Action, Intent, Plan, Step, certificates, checks, has_moved, identity, leader_last, running_cluster, securing,
+    select,
+};
 use crate::command::guard::Consent;
 use crate::command::{Hint, rerun, shell_command};
 use crate::config::{Stage, quorum};
@@ -57,6 +60,7 @@ pub(super) fn refuse_etcd(plan: &mut Plan<'_>, hosts: &[Host]) {
 
 pub(super) fn prepare_restore<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], intent: &Intent) {
     let (running, stopped): (Vec<_>, Vec<_>) = hosts.iter().partition(|host| host.state.running_version.is_some());
+    checks::before_restore(plan, &stopped);
     Planner { plan, hosts, intent }.prepare(&stopped, &running, LostCa::Replace);
 
     // A restore reads the host's settings.
@@ -137,6 +141,7 @@ impl<'a> Planner<'a, '_> {
 
         // The first members start together, because each waits for a quorum.
         let all = Vec::from_iter(self.hosts);
+        checks::before_start(self.plan, &all, self.hosts);
         self.prepare(&all, &[], LostCa::Replace);
         self.plan.together(Action::Bootstrap, &all);
     }
@@ -197,6 +202,10 @@ impl<'a> Planner<'a, '_> {
         let expired = select(running, |host| host.state.pki.is_incomplete);
         let returning = [&stopped[..], &expired].concat();
         self.refuse_unless_quorum_returns(&returning);
+
+        // With its former settings, a member starts as it would at a boot. No check prolongs that outage.
+        let changed = select(stopped.iter().copied(), |host| !host.changes.is_empty());
+        checks::before_start(self.plan, &changed, hosts);
 
         self.install(&stopped);
         // A teardown deletes the secrets, and an overdue backup runs as soon as its timer starts.
@@ -279,13 +288,19 @@ impl<'a> Planner<'a, '_> {
             self.plan.notes.push(note);
         }
 
+        // No check may hold up the settings of a full cluster, because they may raise its quota.
+        let is_full = ClusterMember::any_out_of_space(members);
+        if !is_full {
+            checks::of_new_settings(self.plan, &serving, hosts);
+        }
+
         // The server of an earlier release cannot serve TLS and plain connections on one port.
         let gains_tls =
             |host: &&Host| host.spec().tls.is_on() && host.present.as_ref().is_some_and(|spec| !spec.tls.is_on());
         let is_being_secured = securing::is_under_way(hosts) || serving.iter().any(gains_tls);
         let outdated = select(serving.iter().copied(), needs_upgrade);
         let is_whole = ClusterMember::why_none_can_restart(members).is_none();
-        if is_being_secured && !outdated.is_empty() && is_whole && !ClusterMember::any_out_of_space(members) {
+        if is_being_secured && !outdated.is_empty() && is_whole && !is_full {
             if members.len() > 1 {
                 self.refuse_restart_of_two();
             }
@@ -294,15 +309,11 @@ impl<'a> Planner<'a, '_> {
             return;
         }
 
-        // No check may hold up the settings of a full cluster, because they may raise its quota.
-        let is_full = ClusterMember::any_out_of_space(members);
-        if !is_full {
-            self.check_new_settings(&serving);
-        }
-
         let stopped = having(&[Standing::Stopped]);
         let newcomers = having(&[Standing::Joining, Standing::Rebuilt, Standing::New]);
-        self.prepare(&[&stopped[..], &newcomers].concat(), &serving, LostCa::Rotate);
+        let starting = [&stopped[..], &newcomers].concat();
+        checks::before_start(self.plan, &starting, hosts);
+        self.prepare(&starting, &serving, LostCa::Rotate);
         self.plan.together(Action::Bootstrap, &stopped);
 
         certificates::keep_only_copy(self.plan, hosts, &healthy_surplus);
@@ -342,6 +353,58 @@ impl<'a> Planner<'a, '_> {
             // A restart without the lock is safe only while no other member is down.
             self.roll(&serving, is_full && is_whole);
         }
+        self.refuse_steps_that_need_skipped(members);
+    }
+
+    /// Follows the steps with the number of healthy voters. The members of skipped hosts stay as they are, so a step that
+    /// needs one of them would wait in vain.
+    fn refuse_steps_that_need_skipped(&mut self, members: &[ClusterMember]) {
+        let is_unfit = |member: &&ClusterMember| !member.is_serving || member.is_learner;
+        let skipped = members
+            .iter()
+            .filter(|member| self.intent.skipped.contains(&member.name));
+        let unfit = Vec::from_iter(skipped.filter(is_unfit));
+        let Some(first) = unfit.first() else { return };
+
+        let down = unfit.iter().filter(|member| !member.is_learner).count();
+        let is_voter = |member: &&ClusterMember| member.is_serving && !member.is_learner;
+        let mut healthy = members.iter().filter(is_voter).count();
+        let is_blocked = |step: &&Step<'_>| match &step.action {
+            Action::Upgrade => true,
+            Action::Bootstrap if step.hosts[0].state.member.is_none() => {
+                healthy += step.hosts.len();
+                false
+            }
+            Action::Apply { .. } | Action::Bootstrap => step.hosts[0].needs_restart,
+            Action::Join | Action::Replace => {
+                healthy += 1;
+                healthy - 1 < quorum(healthy + down)
+            }
+            Action::Remove(name) if members.iter().filter(is_voter).any(|member| member.label() == *name) => {
+                healthy -= 1;
+                healthy < quorum(healthy + down)
+            }
+            _ => false,
+        };
+        let Some(blocked) = self.plan.steps.iter().find(is_blocked) else {
+            return;
+        };
+
+        let consequence = match &blocked.action {
+            Action::Join | Action::Replace => {
+                format!("too few members would be healthy to add {}", blocked.hosts[0].name())
+            }
+            Action::Remove(name) => format!("the cluster would have no quorum without {name}"),
+            _ => format!("{} cannot restart", blocked.hosts[0].name()),
+        };
+        let name = &first.name;
+        self.plan.refuse_cluster(&format!(
+            "the skipped member {name} is not a healthy voter, so {consequence}"
+        ));
+        self.plan.advise(Hint::run(
+            format!("bring {name} back; or if it is gone for good, delete it from the file, and run"),
+            self.intent.deploy_command().args(["--remove", name.as_str()]),
+        ));
     }
 
     fn refuse_restart_of_two(&mut self) {
@@ -350,15 +413,6 @@ impl<'a> Planner<'a, '_> {
                 .refuse_cluster("two members lose their quorum while one restarts");
             self.plan.advise(Hint::text("add a third host, or remove one"));
         }
-    }
-
-    fn check_new_settings(&mut self, serving: &[&'a Host]) {
-        let changed = select(serving.iter().copied(), |host| !host.changes.is_empty());
-        let (quick, probing): (Vec<_>, Vec<_>) = changed.into_iter().partition(|host| host.checks_only_settings());
-        self.plan.together(Action::Check, &quick);
-
-        // The others probe the disk, which would slow down a quorum if it happened on all members at once.
-        self.plan.one_by_one(&Action::Check, &probing);
     }
 
     /// Returns the members that leave. Each needs the operator's consent.
@@ -411,10 +465,8 @@ impl<'a> Planner<'a, '_> {
         self.plan.together(Action::InstallSecrets, &lacking);
     }
 
-    /// Checks the hosts that are about to start, installs their package, and gets the certificates of all hosts.
+    /// Installs the package on the hosts that are about to start, and gets the certificates of all hosts.
     fn prepare(&mut self, starting: &[&'a Host], serving: &[&'a Host], lost_ca: LostCa) {
-        let empty = select(starting.iter().copied(), |host| !host.state.has_data);
-        self.plan.together(Action::Check, &empty);
         self.install(starting);
 
         let all = [serving, starting].concat();

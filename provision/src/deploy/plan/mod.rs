@@ -6,6 +6,7 @@
 
 pub(crate) mod applications;
 mod certificates;
+mod checks;
 mod exposure;
 mod identity;
 mod invariants;
@@ -21,14 +22,16 @@ mod securing_tests;
 mod settings;
 mod standing;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 pub(crate) use certificates::signing_host;
+pub(crate) use checks::is_known_member;
 pub(crate) use exposure::check_new_cluster;
 pub(crate) use identity::refuse_foreign;
 
 use self::certificates::LostCa;
 use super::observe::{Backups, ClusterMember, Host, RecoveryRecord};
+use crate::checks::QuotaChange;
 use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, Hint, ShellCommand, shell_command};
 use crate::config::{ClientEntry, ClusterId};
@@ -75,7 +78,7 @@ pub(crate) struct CaIdentity {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Action<'a> {
     /// Check the host, and the network to all others.
-    Check,
+    Check(QuotaChange),
     Install,
     /// Copy the bucket's credentials and key.
     InstallSecrets,
@@ -104,6 +107,12 @@ pub(crate) enum Action<'a> {
     Apply {
         now: bool,
     },
+}
+
+impl Action<'_> {
+    pub(crate) fn is_check(&self) -> bool {
+        matches!(self, Action::Check(_))
+    }
 }
 
 /// An action that runs on these hosts in parallel.

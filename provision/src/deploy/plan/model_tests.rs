@@ -1,5 +1,7 @@
 //! Two operators and a CI job manage one cluster, with stale files and with stale or missing secrets, while hosts are
 //! lost and runs are interrupted. The real planners decide; a model of the hosts executes their steps.
+//!
+//! The modelled hosts refuse what the real commands refuse, so the model also shows whether a plan foresees that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -9,12 +11,12 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::rotation::Next;
-use super::tests::{fresh, remote};
+use super::tests::{any_change, fresh, remote};
 use super::*;
 use crate::client::access::{AccessState, Grant};
 use crate::cluster_file::ClusterFile;
 use crate::command::{CommandError, guard};
-use crate::config::{ClusterRecord, MemberId, RecordedMember, Stage, quorum};
+use crate::config::{ByteSize, ClusterRecord, MemberId, RecordedMember, Spec, Stage, quorum};
 use crate::deploy::observe::{NewestBackup, SeenClient};
 use crate::diagnosis::MemberState;
 use crate::pki::{PkiInventory, Rotation, RotationPhase};
@@ -25,21 +27,42 @@ const APPLICATIONS: [&str; 2] = ["dns", "web"];
 const NAME: &str = "prod";
 /// The operators are 0 and 1. The job keeps no secrets.
 const JOB: usize = 2;
+const FAILED_CHECK: &str = "a check failed";
 
 /// Version N of the file has the first N applications.
 static FILES: LazyLock<Vec<ClusterFile>> = LazyLock::new(|| {
-    let file = |version: usize| {
-        let hosts = HOSTS.map(|name| format!("[[hosts]]\nname = '{name}'\naddress = '{name}.test'\n"));
-        let clients = APPLICATIONS.map(|name| format!("[[clients]]\nname = '{name}'\nwrite = ['/']\n"));
-        let text = format!(
-            "cluster.token = '{NAME}'\n{}{}",
-            hosts.concat(),
-            clients[..version].concat()
-        );
-        ClusterFile::parse(Path::new("c.toml"), &text).expect("valid")
-    };
-    (0..=APPLICATIONS.len()).map(file).collect()
+    (0..=APPLICATIONS.len())
+        .map(|version| file(version, Settings::default()))
+        .collect()
 });
+
+fn file(version: usize, settings: Settings) -> ClusterFile {
+    let hosts = HOSTS.map(|name| format!("[[hosts]]\nname = '{name}'\naddress = '{name}.test'\n"));
+    let clients = APPLICATIONS.map(|name| format!("[[clients]]\nname = '{name}'\nwrite = ['/']\n"));
+    let quota = if settings.has_large_quota { "8GiB" } else { "2GiB" };
+    let text = format!(
+        "cluster.token = '{NAME}'\nstorage.quota = '{quota}'\n{}{}",
+        hosts.concat(),
+        clients[..version].concat()
+    );
+    ClusterFile::parse(Path::new("c.toml"), &text).expect("valid")
+}
+
+/// The settings that a host can refuse.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Settings {
+    has_large_quota: bool,
+    requires_ssd: bool,
+    /// Stands for any setting whose change needs a restart.
+    has_long_election: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Hardware {
+    /// Whether it cannot hold the large quota.
+    is_small: bool,
+    lacks_ssd: bool,
+}
 
 /// A CA is named by the time of its creation.
 type Ca = u64;
@@ -56,6 +79,8 @@ struct Machine {
     issuer: Option<Ca>,
     rotation: Option<Rotation>,
     recovery: Option<RecoveryRecord>,
+    settings: Settings,
+    hardware: Hardware,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -97,6 +122,9 @@ enum Event {
     Damage(usize),
     /// The application gets the files that were issued last.
     CopyFiles(usize),
+    /// All checkouts get these settings.
+    Edit(Settings),
+    ChangeHardware(usize, Hardware),
 }
 
 #[derive(Default)]
@@ -108,6 +136,7 @@ struct World {
     backup: Option<(Cluster, NewestBackup)>,
     operators: [Operator; 3],
     newest_version: usize,
+    settings: Settings,
     /// The CA of each connected application, and of the files that were last issued for it.
     connected: BTreeMap<String, Ca>,
     issued: BTreeMap<String, Ca>,
@@ -185,7 +214,15 @@ impl World {
             host.state.damage = machine.is_damaged.then(|| "page 2".to_owned());
 
             if let Some((cluster_id, id)) = machine.data {
-                host.present = Some(host.spec().clone());
+                let quota = ByteSize::from_gib(if machine.settings.has_large_quota { 8 } else { 2 });
+                host.present = Some(Spec {
+                    quota,
+                    ..host.spec().clone()
+                });
+                host.needs_apply = machine.settings != self.settings;
+                host.changes.extend(host.needs_apply.then(any_change));
+                host.needs_restart =
+                    machine.is_running && machine.settings.has_long_election != self.settings.has_long_election;
                 host.state.has_data = true;
                 host.state.record = Some(ClusterRecord {
                     stage: Stage::Member,
@@ -211,7 +248,10 @@ impl World {
             }
             host
         };
-        self.machines.iter().enumerate().map(observe).collect()
+        let hosts = self.machines.iter().enumerate().map(observe);
+        hosts
+            .filter(|host| !self.flags.skipped.iter().any(|name| name == host.name()))
+            .collect()
     }
 
     fn inventory(&self, index: usize) -> PkiInventory {
@@ -313,10 +353,38 @@ impl World {
         let machine = &mut self.machines[host];
         assert!(machine.issuer.is_some(), "a member has no certificate");
         (machine.data, machine.is_running, machine.is_damaged) = (Some((id, member)), true, false);
+        machine.settings = self.settings;
+    }
+
+    fn check(&self, host: &Host, quota: QuotaChange) -> Result<(), Stop> {
+        let hardware = self.machines[position(host.name())].hardware;
+        let is_too_small = self.settings.has_large_quota && hardware.is_small && quota != QuotaChange::Kept;
+        if is_too_small || (self.settings.requires_ssd && hardware.lacks_ssd) {
+            return Err(FAILED_CHECK.to_owned());
+        }
+        Ok(())
+    }
+
+    /// The refusals of a host's commands and of the server.
+    fn admit(&self, action: &Action<'_>, host: &Host) -> Result<(), Stop> {
+        let (healthy, voters) = self
+            .serving()
+            .map_or((0, 0), |(id, up)| (up.len(), self.clusters[&id].members.len()));
+        match action {
+            Action::Check(quota) => self.check(host, *quota),
+            Action::Apply { now: false } if host.needs_restart && healthy < voters => {
+                Err("no turn to restart".to_owned())
+            }
+            Action::Join | Action::Replace if voters > 1 && healthy < quorum(voters + 1) => {
+                Err("unhealthy cluster".to_owned())
+            }
+            _ => Ok(()),
+        }
     }
 
     fn execute(&mut self, steps: &[Step<'_>]) -> Result<(), Stop> {
         for Step { action, hosts } in steps {
+            hosts.iter().try_for_each(|host| self.admit(action, host))?;
             self.proceed()?;
             let indexes: Vec<usize> = hosts.iter().map(|host| position(host.name())).collect();
             if *action == Action::Bootstrap && self.machines.iter().all(|machine| machine.data.is_none()) {
@@ -360,7 +428,7 @@ impl World {
                 machine.trusted = source.trusted;
                 machine.rotation = source.rotation.and_then(Rotation::for_followers);
             }
-            Action::Bootstrap => machine.is_running = !machine.is_damaged,
+            Action::Bootstrap => (machine.is_running, machine.settings) = (!machine.is_damaged, self.settings),
             Action::RemoveLost(name) => {
                 let cluster = self.clusters.get_mut(&serving.expect("a quorum")).expect("a cluster");
                 cluster.members.remove(&position(name));
@@ -373,16 +441,35 @@ impl World {
                 );
                 self.join(index, serving.expect("a quorum"));
             }
-            Action::Check | Action::Apply { .. } => {}
+            Action::Apply { .. } => machine.settings = self.settings,
+            Action::Check(_) => {}
             other => panic!("unexpected: {other:?}"),
         }
     }
 
-    fn run(&mut self, operator: usize, command: Command, changes: usize) -> Result<(), Stop> {
+    fn begin(&mut self, operator: usize, changes: usize) {
         (self.operator, self.changes_left, self.has_begun) = (operator, changes, false);
         if operator == JOB {
             (self.operators[JOB].cluster, self.operators[JOB].ca) = (None, None);
         }
+    }
+
+    /// `deploy --plan`. Returns whether the plan is partial.
+    fn preview(&mut self, operator: usize) -> Result<bool, Stop> {
+        self.begin(operator, 0);
+        let hosts = self.observe();
+        let plan = deployment(&hosts, &self.intent()).map_err(stop)?;
+        let file = &FILES[self.operators[operator].version];
+        let access = applications::plan(file, &hosts, plan.signer).map_err(stop)?;
+        self.require_consent(&[&plan.losses[..], &access.losses].concat())?;
+        for (host, quota) in plan.checks() {
+            self.check(host, quota)?;
+        }
+        Ok(plan.is_partial)
+    }
+
+    fn run(&mut self, operator: usize, command: Command, changes: usize) -> Result<(), Stop> {
+        self.begin(operator, changes);
         match command {
             Command::Deploy => self.deploy(),
             Command::Restore | Command::Recover => self.recover(command),
@@ -401,9 +488,9 @@ impl World {
                 continue;
             }
 
-            let has_key = |machine: &Machine| machine.authority.is_some();
+            let has_key = |host: &Host| self.machines[position(host.name())].authority.is_some();
             assert!(
-                plan.signer.is_none() || self.machines.iter().all(has_key),
+                plan.signer.is_none() || hosts.iter().all(has_key),
                 "a member lacks the key"
             );
 
@@ -598,7 +685,17 @@ impl World {
                     ..self.operators[from]
                 };
             }
-            Event::Reinstall(host) => self.machines[host] = Machine::default(),
+            Event::Reinstall(host) => {
+                self.machines[host] = Machine {
+                    hardware: self.machines[host].hardware,
+                    ..Machine::default()
+                };
+            }
+            Event::Edit(settings) => {
+                self.settings = settings;
+                self.remotes = file(0, settings).hosts.iter().map(remote).collect();
+            }
+            Event::ChangeHardware(host, hardware) => self.machines[host].hardware = hardware,
             Event::DeleteCaKeys => {
                 for machine in &mut self.machines {
                     (machine.authority, machine.rotation) = (None, None);
@@ -612,6 +709,18 @@ impl World {
             }
             Event::CopyFiles(application) => self.copy_files(APPLICATIONS[application]),
         }
+    }
+
+    /// The cluster runs with a quota that its hosts can no longer hold.
+    fn outgrow_hosts(&mut self) {
+        self.apply(&Event::Edit(Settings {
+            has_large_quota: true,
+            ..Settings::default()
+        }));
+        self.run(0, Command::Deploy, usize::MAX).expect("a quota that fits");
+        self.machines
+            .iter_mut()
+            .for_each(|machine| machine.hardware.is_small = true);
     }
 
     fn copy_files(&mut self, name: &str) {
@@ -728,6 +837,20 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
+/// Like [`event`], with settings that a host may refuse.
+fn event_or_edit() -> impl Strategy<Value = Event> {
+    let edit = any::<[bool; 3]>().prop_map(|[has_large_quota, requires_ssd, has_long_election]| {
+        Event::Edit(Settings {
+            has_large_quota,
+            requires_ssd,
+            has_long_election,
+        })
+    });
+    let hardware = (0..HOSTS.len(), any::<[bool; 2]>())
+        .prop_map(|(host, [is_small, lacks_ssd])| Event::ChangeHardware(host, Hardware { is_small, lacks_ssd }));
+    prop_oneof![8 => event(), 3 => edit, 1 => hardware, 1 => (0..HOSTS.len()).prop_map(Event::Stop)]
+}
+
 /// `PROPTEST_RNG_SEED` selects other events, and `PROPTEST_CASES` more of them.
 pub(super) fn seeded() -> ProptestConfig {
     let mut config = ProptestConfig::default();
@@ -756,5 +879,40 @@ proptest! {
         world.follow_advice(helper);
         world.assert_no_revoked_key_or_lost_data();
         assert_eq!(world.serving().map(|(_, up)| up.len()), Some(HOSTS.len()));
+    }
+
+    #[test]
+    fn plan_that_passes_deploys(
+        has_outgrown_hosts in any::<bool>(),
+        events in proptest::collection::vec(event_or_edit(), 0..16),
+        skipped in proptest::option::of(0..HOSTS.len()),
+    ) {
+        let mut world = World::new();
+        if has_outgrown_hosts {
+            world.outgrow_hosts();
+        }
+        events.iter().for_each(|event| world.apply(event));
+        world.flags.skipped.extend(skipped.map(|host| HOSTS[host].to_owned()));
+
+        let before = world.machines.clone();
+        let planned = world.preview(JOB);
+        let deployed = world.run(JOB, Command::Deploy, usize::MAX);
+        match planned {
+            Ok(false) => assert_eq!(deployed, Ok(())),
+            // The plan says that it ends where the members have a quorum again.
+            Ok(true) => assert!(world.has_begun, "{deployed:?}"),
+            Err(refusal) => assert!(deployed.is_err(), "only the plan fails: {refusal}"),
+        }
+
+        // Without a requirement, only a larger quota may fail a check: a cluster that has it can be repaired.
+        let has_quota = |machine: &Machine| machine.data.is_none() || machine.settings.has_large_quota;
+        let has_all_data = before.iter().all(|machine| machine.data.is_some());
+        if !world.settings.requires_ssd && has_all_data && before.iter().all(has_quota) {
+            assert_ne!(deployed, Err(FAILED_CHECK.to_owned()));
+        }
+        for (old, new) in before.iter().zip(&world.machines) {
+            let is_raised = !has_quota(old) && new.settings.has_large_quota;
+            assert!(!(is_raised && new.hardware.is_small), "a host has got a quota that it cannot hold");
+        }
     }
 }

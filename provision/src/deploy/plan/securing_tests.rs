@@ -172,7 +172,7 @@ impl World {
         let (index, stage) = (position(host.name()), next_stage(host));
         self.proceed()?;
         match action {
-            Action::Check => {}
+            Action::Check(_) => {}
             Action::RestoreCa => self.machines[index].has_ca = true,
             Action::InitCa => {
                 let machine = &mut self.machines[index];

@@ -11,7 +11,7 @@ use crate::cluster_file::{ClusterFile, HostEntry};
 use crate::command::guard;
 use crate::config::{ClusterRecord, MemberId, RecordedMember, Stage};
 use crate::deploy::observe::secret_files::SecretFiles;
-use crate::deploy::observe::{HostState, NewestBackup, SeenClient};
+use crate::deploy::observe::{HostState, NewestBackup, SeenClient, SettingChange};
 use crate::diagnosis::MemberState;
 use crate::pki::{PkiInventory, RecordedCa};
 use crate::remote::{Remote, Session};
@@ -19,7 +19,7 @@ use crate::remote::{Remote, Session};
 const CA: &str = "ca";
 
 /// Hosts named by the letters of `names`.
-fn file(names: &str) -> ClusterFile {
+pub(in crate::deploy) fn file(names: &str) -> ClusterFile {
     let host = |name: char| format!("[[hosts]]\nname = \"{name}\"\naddress = \"{name}.test\"\n");
     let text: String = names.chars().map(host).collect();
     ClusterFile::parse(Path::new("c.toml"), &text).expect("valid")
@@ -59,7 +59,7 @@ pub(super) fn fresh(remote: Arc<Remote>) -> Host {
 
 /// The hosts of `file` in a cluster of `members`, whose first member leads. Members in capitals are
 /// down. The hosts in `empty` are fresh.
-pub(super) fn cluster(file: &ClusterFile, members: &str, empty: &str) -> Vec<Host> {
+pub(in crate::deploy) fn cluster(file: &ClusterFile, members: &str, empty: &str) -> Vec<Host> {
     let member = |letter: char| {
         let name = letter.to_ascii_lowercase().to_string();
         ClusterMember {
@@ -137,6 +137,7 @@ pub(super) fn outcome(hosts: &[Host], intent: &Intent) -> String {
         let names: String = step.hosts.iter().map(|host| host.name()).collect();
         let action = match &step.action {
             Action::GetCertificates(signer) => format!("From-{}", signer.name()),
+            Action::Check(_) => "Check".to_owned(),
             Action::Apply { now: false } => "Apply".to_owned(),
             Action::Apply { now: true } => "ApplyNow".to_owned(),
             Action::Remove(name) => format!("Remove-{name}"),
@@ -427,7 +428,7 @@ fn host_that_has_missed_a_rotation_does_not_spread_the_old_ca() {
     let mut hosts = cluster(&file("abc"), "Abc", "");
     hosts[0].state.pki.authority = Some("old".to_owned());
     hosts[0].state.pki.trusted = vec!["old".to_owned()];
-    check(&hosts, "DiscardCertificates(a) From-b(a) Bootstrap(a)");
+    check(&hosts, "Check(a) DiscardCertificates(a) From-b(a) Bootstrap(a)");
 }
 
 #[test]
@@ -542,7 +543,7 @@ fn foreign_ca_on_empty_host_is_moved_aside() {
 #[test]
 fn stopped_members_are_started_and_never_replaced_without_flag() {
     let file = file("abc");
-    check(&cluster(&file, "abC", ""), "Bootstrap(c)");
+    check(&cluster(&file, "abC", ""), "Check(c) Bootstrap(c)");
     check(&cluster(&file, "aBC", ""), "Bootstrap(bc)");
     check(&cluster(&file, "ABC", ""), "Bootstrap(abc)");
     let intent = Intent {
@@ -550,7 +551,7 @@ fn stopped_members_are_started_and_never_replaced_without_flag() {
         ..Intent::default()
     };
     let replaced = outcome(&cluster(&file, "abC", ""), &intent);
-    assert_eq!(replaced, "RemoveLost-c(b) Replace(c)");
+    assert_eq!(replaced, "Check(c) RemoveLost-c(b) Replace(c)");
 }
 
 #[test]
@@ -788,6 +789,69 @@ fn skipped_host_keeps_its_member_and_its_ca() {
     };
     assert_eq!(outcome(&cluster(&file, "Abc", ""), &intent), "");
     check_refused(&cluster(&file, "abc", "bc"), &intent, "needs a running cluster");
+}
+
+#[test]
+fn steps_that_need_a_skipped_member_are_refused() {
+    let intent = Intent {
+        skipped: names("e"),
+        consents: removals("d"),
+        ..Intent::default()
+    };
+    let mut hosts = cluster(&file("ab"), "abE", "");
+    hosts[1].needs_apply = true;
+    assert_eq!(outcome(&hosts, &intent), "Apply(b)");
+    hosts[1].needs_restart = true;
+    check_refused(&hosts, &intent, "so b cannot restart");
+
+    check_refused(&cluster(&file("abc"), "abE", ""), &intent, "healthy to add c");
+    assert!(outcome(&cluster(&file("abcd"), "abcDE", "d"), &intent).ends_with("Replace(d)"));
+    check_refused(&cluster(&file("a"), "adE", ""), &intent, "no quorum without d");
+    assert_eq!(outcome(&cluster(&file("ab"), "abdE", ""), &intent), "Remove-d(b)");
+}
+
+#[test]
+fn quota_is_held_against_a_host_unless_the_cluster_already_runs_with_it() {
+    use QuotaChange::{Initial, Kept, Raised};
+
+    // The members run with 4 GiB. The result is the check of the host c.
+    let check = |settings: &str, members: &str, empty: &str, expected: QuotaChange| {
+        let host = |name| format!("[[hosts]]\nname = '{name}'\naddress = '{name}.test'\n");
+        let text = format!("{settings}\n{}", ["a", "b", "c"].map(host).concat());
+        let file = ClusterFile::parse(Path::new("c.toml"), &text).expect("valid");
+        let mut hosts = cluster(&file, members, empty);
+        for host in &mut hosts {
+            if let Some(present) = &mut host.present {
+                present.quota = crate::config::ByteSize::from_gib(4);
+                host.changes.push(any_change());
+            }
+        }
+        let checks = deployment(&hosts, &Intent::default()).expect("a plan").checks();
+        assert!(
+            checks.contains(&(&hosts[2], expected)),
+            "{settings} {members}: {checks:?}"
+        );
+    };
+
+    for (members, empty) in [("abc", ""), ("abC", ""), ("ABC", ""), ("abC", "c")] {
+        check("storage.quota = '8GiB'", members, empty, Raised);
+        check("storage.quota = '4GiB'", members, empty, Kept);
+        check("storage.quota = '3GiB'", members, empty, Kept);
+    }
+    check("storage.quota = '4GiB'", "ab", "", Initial);
+    check("storage.quota = '4GiB'", "", "", Raised);
+    check("storage.quota = '4GiB'\nprofile = 'dev'", "", "", Initial);
+    check("", "", "", Initial);
+}
+
+/// The planners only ask whether a host has changes, and who has set the former value.
+pub(super) fn any_change() -> SettingChange {
+    SettingChange {
+        key: "storage.quota".to_owned(),
+        old: String::new(),
+        new: String::new(),
+        set_in: None,
+    }
 }
 
 #[test]

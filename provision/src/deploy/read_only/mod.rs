@@ -62,10 +62,10 @@ pub(super) fn new_hosts(
 
 /// Completes what the hosts have reported with the changes that they have not tried, and says what is not checked.
 ///
-/// Returns the number of changes that the plan has no step for.
-pub(super) fn complete(context: &Context<'_>, hosts: &mut [Host]) -> usize {
+/// Returns the changes that the plan has no step for.
+pub(super) fn complete(context: &Context<'_>, hosts: &mut [Host]) -> Vec<String> {
     if !context.options.is_read_only {
-        return 0;
+        return Vec::new();
     }
 
     let mut lines = Vec::new();
@@ -109,7 +109,7 @@ pub(super) fn complete(context: &Context<'_>, hosts: &mut [Host]) -> usize {
             .output
             .log(StepStatus::Pending, PHASE, text, serde_json::json!({}));
     }
-    steps.len()
+    steps
 }
 
 /// Returns the keys of those changes.

@@ -1,4 +1,4 @@
-//! The request for a host's state. It changes nothing.
+//! The requests about a host's state. They change nothing.
 
 use std::path::Path;
 use std::time::Duration;
@@ -6,23 +6,26 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::adoption;
-use crate::checks::has_data;
+use crate::checks::{CheckPreview, DeploymentChecks, has_data};
 use crate::client::access::AccessState;
 use crate::client::{MemberAddress, MemberClient, MemberError};
 use crate::command::{CommandError, Failure};
 use crate::config::{self, Spec, Stage, TlsMode};
+use crate::deploy::drift::{self, Drift};
 use crate::deploy::observe::{ConfigFile, HostState, OtherEtcd, SeenClient};
 use crate::deploy::read_only::publish;
 use crate::diagnosis::{Condition, Observation, Observer, Scope};
 use crate::host::facts::recorded_state;
 use crate::host::network::addresses::own_addresses;
 use crate::host::os_update::kernel_fallback;
-use crate::host::{RealHost, ServerBinary, file_error, is_data_disk_unmounted, server_damage};
+use crate::host::{RealHost, ServerBinary, check_data_disk, file_error, is_data_disk_unmounted, server_damage};
 use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
 use crate::invocation::prepare::{WhenMissing, configuration};
+use crate::maintenance::commands::upgrade;
 use crate::output::Output;
 use crate::pki::{self, PkiInventory, TrustedCas};
-use crate::remote::request::{ReadOnly, Request};
+use crate::remote::request::{ReadOnly, Request, SettingsUse};
+use crate::setup::confirm::refuse_taken_port;
 use crate::setup::observe::server_check;
 use crate::survey::Survey;
 use crate::{clock, paths};
@@ -53,6 +56,100 @@ impl ReadOnly for Inspect {
         state.other_etcd = None;
         state.adoption_notes.clear();
         state
+    }
+}
+
+/// The checks of a deployment that write nothing.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct PreviewChecks(pub(crate) DeploymentChecks);
+
+impl Request for PreviewChecks {
+    type Response = CheckPreview;
+
+    fn serve(self, global: &GlobalArguments, output: &Output) -> Result<CheckPreview, CommandError> {
+        Ok(self.0.preview(&super::spec(global)?, output))
+    }
+}
+
+impl ReadOnly for PreviewChecks {
+    /// The findings have measurements, and the names of files and certificates.
+    fn without_secrets(preview: CheckPreview) -> CheckPreview {
+        preview
+    }
+}
+
+/// Fails if the command for a step would refuse it.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Rehearse {
+    Configure { restarts_server: bool },
+    Upgrade,
+}
+
+impl Request for Rehearse {
+    type Response = ();
+
+    fn settings(&self) -> SettingsUse {
+        match self {
+            Rehearse::Configure { .. } => SettingsUse::OfFile,
+            Rehearse::Upgrade => SettingsUse::Applied,
+        }
+    }
+
+    fn serve(self, global: &GlobalArguments, _: &Output) -> Result<(), CommandError> {
+        let spec = super::spec(global)?;
+        match self {
+            Rehearse::Configure { restarts_server } => {
+                if restarts_server {
+                    refuse_taken_port(&spec)?;
+                }
+                check_data_disk(&spec)
+            }
+            Rehearse::Upgrade => {
+                let new = ServerBinary::from_path(&ServerBinary::path_in_this_package()?)?;
+                upgrade::refuse_failed(&MemberAddress::local(&spec), &new)
+            }
+        }
+    }
+}
+
+impl ReadOnly for Rehearse {
+    fn without_secrets((): ()) {}
+}
+
+/// Like [`Rehearse`]. It is not for the read-only login, because its errors quote the flags of an etcd.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RehearseAdoption {
+    pub(crate) is_unmanaged: bool,
+}
+
+impl Request for RehearseAdoption {
+    type Response = ();
+
+    fn serve(self, global: &GlobalArguments, _: &Output) -> Result<(), CommandError> {
+        adoption::rehearse(&super::spec(global)?, self.is_unmanaged)
+    }
+}
+
+/// How the units of the host differ from its applied settings.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct FindDrift;
+
+impl Request for FindDrift {
+    type Response = Vec<Drift>;
+
+    fn settings(&self) -> SettingsUse {
+        SettingsUse::Applied
+    }
+
+    fn serve(self, global: &GlobalArguments, _: &Output) -> Result<Vec<Drift>, CommandError> {
+        drift::units::find(&super::spec(global)?)
+    }
+}
+
+impl ReadOnly for FindDrift {
+    /// It names files and units, but does not have their content.
+    fn without_secrets(drift: Vec<Drift>) -> Vec<Drift> {
+        drift
     }
 }
 

@@ -5,7 +5,7 @@ mod inspect;
 mod transfer;
 
 pub(crate) use change::Change;
-pub(crate) use inspect::{Inspect, config_files};
+pub(crate) use inspect::{FindDrift, Inspect, PreviewChecks, Rehearse, RehearseAdoption, config_files};
 pub(crate) use transfer::{ExportAuthority, ExportSecret, ImportSecret, NewRecipient};
 
 use serde::{Deserialize, Serialize};
@@ -15,8 +15,7 @@ use crate::backup::commands::create::{CreateArguments, SavedBackup};
 use crate::backup::commands::{self as backups, BackupCommand};
 use crate::backup::locations::remote_of;
 use crate::backup::{self, BackupMeta, RemoteBackups};
-use crate::checks::FindingEvent;
-use crate::checks::command::{self as check, CheckArguments};
+use crate::checks::{DeploymentChecks, FindingEvent};
 use crate::command::CommandError;
 use crate::config::{HttpUrl, RebootPolicy, Spec, TimeSpan};
 use crate::exit_code::Exit;
@@ -36,6 +35,10 @@ use crate::setup::warning::PlanWarning;
 requests![
     Inspect,
     Plan,
+    PreviewChecks,
+    Rehearse,
+    RehearseAdoption,
+    FindDrift,
     Check,
     Change,
     WantedClients,
@@ -51,7 +54,13 @@ requests![
     UpdateOs,
 ];
 
-pub(crate) const READ_ONLY_HANDLERS: &[Handler] = &[Handler::read_only::<Inspect>(), Handler::read_only::<Plan>()];
+pub(crate) const READ_ONLY_HANDLERS: &[Handler] = &[
+    Handler::read_only::<Inspect>(),
+    Handler::read_only::<Plan>(),
+    Handler::read_only::<PreviewChecks>(),
+    Handler::read_only::<Rehearse>(),
+    Handler::read_only::<FindDrift>(),
+];
 
 fn spec(global: &GlobalArguments) -> Result<Spec, CommandError> {
     Ok(configuration(global, WhenMissing::Refuse)?.spec)
@@ -82,18 +91,13 @@ impl ReadOnly for Plan {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Check {
-    /// Whether the disk is left alone.
-    pub(crate) settings_only: bool,
-}
+pub(crate) struct Check(pub(crate) DeploymentChecks);
 
 impl Request for Check {
     type Response = Vec<FindingEvent>;
 
     fn serve(self, global: &GlobalArguments, output: &Output) -> Result<Self::Response, CommandError> {
-        let arguments = CheckArguments::for_deploy(self.settings_only);
-        require_exit(check::run(global, &arguments, output)?, Exit::CheckFailed, output)?;
-        Ok(output.recorded())
+        self.0.run(&spec(global)?, output)
     }
 }
 

@@ -181,6 +181,12 @@ fn copy_contents(from: &Path, to: &Path) -> Result<(), CommandError> {
     Ok(())
 }
 
+/// Whether this is the drop-in that keeps the server from starting during a move.
+pub(crate) fn is_guard(path: &str, text: &str) -> bool {
+    let directives = crate::host::parse_directives(text);
+    path == GUARD && directives.iter().all(|directive| directive.key == "AssertPathExists")
+}
+
 fn guard_text(file_system: &str) -> String {
     format!(
         "# The data is being copied to the file system {file_system}.\n\

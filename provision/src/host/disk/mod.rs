@@ -2,7 +2,7 @@
 
 pub(crate) mod backup_place;
 pub(super) mod data_disk;
-mod data_move;
+pub(super) mod data_move;
 pub(crate) mod data_origin;
 pub(crate) mod device;
 pub(crate) mod instance_disk;

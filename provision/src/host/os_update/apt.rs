@@ -15,6 +15,12 @@ const DPKG_JOURNAL: &str = "/var/lib/dpkg/updates";
 const SECURITY_SUFFIX: &str = "-security";
 /// Makes apt prefer the version in a security suite, also if another suite has a newer one.
 const PREFER_SECURITY: &str = "--target-release=/-security$/";
+/// Even a simulation writes apt's caches and the log of its planner. Without the caches it takes several seconds.
+pub(crate) const WITHOUT_WRITES: [&str; 3] = [
+    "-oDir::Cache::pkgcache=",
+    "-oDir::Cache::srcpkgcache=",
+    "-oDir::Log::Planner=",
+];
 /// The packages that only `provision upgrade` and the operator may change.
 const OWN_PACKAGES: [&str; 2] = ["holdfast", "holdfast-image"];
 const INSTALL: [&str; 7] = [
@@ -82,8 +88,8 @@ pub(crate) fn security_lists_date() -> Option<u64> {
 }
 
 /// The installed packages that have a security update in the present lists. Needs no network, lock or privileges.
-pub(crate) fn pending(timeout: Duration) -> Result<Vec<String>, OsUpdateError> {
-    let changes = simulate(&["dist-upgrade", PREFER_SECURITY], timeout)?;
+pub(crate) fn pending(options: &[&str], timeout: Duration) -> Result<Vec<String>, OsUpdateError> {
+    let changes = simulate(&[options, &["dist-upgrade", PREFER_SECURITY][..]].concat(), timeout)?;
     let wanted = |change: &Change| change.kind == ChangeKind::SecurityUpgrade && !change.is_own();
     let changes = changes.into_iter().filter(wanted);
     Ok(changes.map(|change| change.package).collect())
@@ -94,7 +100,7 @@ pub(crate) fn pending(timeout: Duration) -> Result<Vec<String>, OsUpdateError> {
 /// # Errors
 /// Also when the updates need the removal of a package, or a change of Holdfast's packages.
 pub(crate) fn resolve() -> Result<Update, OsUpdateError> {
-    let requested = pending(RUN_TIMEOUT)?;
+    let requested = pending(&[], RUN_TIMEOUT)?;
     let packages = if requested.is_empty() {
         Vec::new()
     } else {

@@ -261,6 +261,15 @@ fn remove(path: &Path) -> Result<(), HostError> {
     }
 }
 
+/// Whether this is a drop-in as an upgrade writes it.
+pub(crate) fn is_own_drop_in(path: &str, text: &str) -> bool {
+    let program = text.lines().rev().find_map(|line| line.strip_prefix("ExecStart="));
+    let is_ours =
+        |program: &str| program == paths::SERVER_BINARY || Path::new(program).starts_with(paths::PROGRAMS_DIR);
+    [paths::PROGRAM_DROP_IN, paths::TRIAL_DROP_IN].contains(&path)
+        && program.is_some_and(|program| is_ours(program) && text == drop_in(Path::new(program)))
+}
+
 fn drop_in(program: &Path) -> String {
     format!(
         "# Written by provision upgrade; the next upgrade replaces or removes it.\n[Service]\nExecStart=\nExecStart={}\n",

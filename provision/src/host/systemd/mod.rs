@@ -2,6 +2,7 @@
 
 mod crashes;
 pub(crate) mod dependents;
+pub(crate) mod drop_in_origin;
 pub(crate) mod journal;
 mod report;
 pub(crate) mod unit_files;

@@ -8,7 +8,7 @@ use crate::host::{HostError, Target};
 use crate::paths::SERVER_UNIT;
 
 /// The load path of systemd.unit(5). A file in an earlier directory hides a file of the same name in a later one.
-const UNIT_DIRS: [&str; 13] = [
+pub(super) const UNIT_DIRS: [&str; 13] = [
     "/etc/systemd/system.control",
     "/run/systemd/system.control",
     "/run/systemd/transient",

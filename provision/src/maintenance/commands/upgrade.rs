@@ -186,9 +186,9 @@ pub(crate) fn run(
         Duration::ZERO
     };
     let lock = turn::wait_for_turn(spec, &endpoint, limit, PHASE, output)?;
-    let failed = format!("{FAILED_PREFIX}{}", new.hash.as_str());
+    let failed = failure_key(&new);
     if !arguments.again {
-        refuse_failed(&endpoint, &failed, &new)?;
+        refuse_failed(&endpoint, &new)?;
     }
     let timeout = spec.backup.timeout.as_duration();
     if !arguments.no_backup {
@@ -408,8 +408,13 @@ fn start(
     host.wait_until_serving(endpoint, timeout)
 }
 
-fn refuse_failed(endpoint: &MemberAddress, key: &str, new: &ServerBinary) -> Result<(), CommandError> {
-    let Some(value) = MemberClient::connect(endpoint)?.get(key)? else {
+fn failure_key(binary: &ServerBinary) -> String {
+    format!("{FAILED_PREFIX}{}", binary.hash.as_str())
+}
+
+/// Refuses a version that was rolled back on a member. Changes nothing.
+pub(crate) fn refuse_failed(endpoint: &MemberAddress, new: &ServerBinary) -> Result<(), CommandError> {
+    let Some(value) = MemberClient::connect(endpoint)?.get(&failure_key(new))? else {
         return Ok(());
     };
     let LockHolder { host, since, .. } = LockHolder::parse(&value);

@@ -215,7 +215,7 @@ impl Target for Cluster<'_> {
         let setup = deployment::before_restore(&self.hosts, &self.run.intent(self.context)?)?;
 
         // A restore should not stop a cluster that a host then cannot join. A recovery first ends the outage.
-        let has_only_checks = setup.steps.iter().all(|step| step.action == deployment::Action::Check);
+        let has_only_checks = setup.steps.iter().all(|step| step.action.is_check());
         if setup.steps.is_empty() || (has_only_checks && (self.request.is_plan || !is_restore)) {
             return Ok(Plan::default());
         }

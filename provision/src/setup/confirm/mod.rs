@@ -17,7 +17,7 @@ use super::{Checks, Request};
 use crate::checks;
 use crate::command::guard::{self, Consent};
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::{CheckId, ClientEntry, Cluster};
+use crate::config::{CheckId, ClientEntry, Cluster, Spec};
 use crate::exit_code::Exit;
 use crate::host::records::deployed;
 use crate::host::{Entry, Host, MemberDirs, ServerBinary, check_data_disk, is_data_disk_unmounted};
@@ -126,7 +126,10 @@ pub(super) fn refuse_change(
         require_binary(prepared)?;
     }
     refuse_clients_without_member(prepared, member, plan, request)?;
-    refuse_taken_port(prepared, plan)
+    if plan.conflicts.is_empty() && plan.restarts_server() {
+        refuse_taken_port(&prepared.configuration.spec)?;
+    }
+    Ok(())
 }
 
 /// The users are in the store, and a later start of the server would not change them.
@@ -169,13 +172,17 @@ fn require_binary(prepared: &PreparedTarget) -> Result<(), CommandError> {
     }
 }
 
-/// Refuses the plan if another process uses one of the server's ports. The running server would otherwise be stopped,
+/// Refuses a restart if another process uses one of the server's ports. The running server would otherwise be stopped,
 /// and the restarted server could not listen.
-fn refuse_taken_port(prepared: &PreparedTarget, plan: &Plan) -> Result<(), CommandError> {
-    let spec = &prepared.configuration.spec;
-    let mut skipped_ids = spec.skipped_checks.iter().map(|skipped| skipped.id);
-    let matters = plan.conflicts.is_empty() && plan.restarts_server() && !skipped_ids.any(|id| id == CheckId::NetPorts);
-    match checks::taken_port(spec).filter(|_| matters) {
+pub(crate) fn refuse_taken_port(spec: &Spec) -> Result<(), CommandError> {
+    if spec
+        .skipped_checks
+        .iter()
+        .any(|skipped| skipped.id == CheckId::NetPorts)
+    {
+        return Ok(());
+    }
+    match checks::taken_port(spec) {
         Some(taken) => Err(CommandError::usage(format!(
             "{taken}, so the server could not start again; nothing was changed"
         ))

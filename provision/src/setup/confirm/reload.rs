@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::checks::{self, Verdict};
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
-use crate::config::{CheckId, ConfigError, Spec};
+use crate::config::{ConfigError, Spec};
 use crate::invocation::prepare::{Configuration, PreparedTarget};
 use crate::paths::SERVER_UNIT;
 use crate::setup::plan::{Plan, RestartCause};
@@ -45,11 +45,10 @@ fn risk_of_quota(old: &Spec, new: &Spec) -> Option<String> {
     if new.quota.bytes() <= old.quota.bytes() {
         return None;
     }
-    let depends_on_quota = [CheckId::Quota, CheckId::DiskFree, CheckId::MemoryTotal];
     let findings = checks::evaluate(new, &checks::measure_machine(new));
     let failed = findings
         .iter()
-        .find(|finding| finding.verdict == Verdict::Fail && depends_on_quota.contains(&finding.id))?;
+        .find(|finding| finding.verdict == Verdict::Fail && checks::QUOTA_CHECKS.contains(&finding.id))?;
     Some(format!(
         "storage.quota = \"{}\" fails the check {}",
         new.quota,

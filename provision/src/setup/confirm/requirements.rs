@@ -36,7 +36,10 @@ pub(crate) fn refuse_unmet(prepared: &PreparedTarget, plan: &Plan) -> Result<(),
     let Some(unmet) = unmet else {
         return Ok(());
     };
-    let cause = format!("the required check {} found {}", unmet.id, unmet.value);
+    let cause = format!(
+        "the required {}",
+        checks::describe_result(unmet.id.name(), &unmet.value)
+    );
     Err(CommandError::new(ErrorKind::CheckFailed, cause).hint(Hint::text(unmet.advice.clone())))
 }
 
