@@ -22,4 +22,5 @@ pub mod seed_disk;
 pub mod size;
 pub mod subprocess;
 pub mod text;
+pub mod time_zone;
 pub mod version;
