@@ -227,7 +227,7 @@ fn cluster_file() -> String {
     text
 }
 
-/// Waits until the first boot has ended and the member serves. Fails at once if the first boot has given up.
+/// Waits until the first boot has ended and the member serves. Fails at once if the first boot cannot succeed.
 fn wait_until_serving(
     plan: &AppliancePlan,
     machine: &MachinePlan,
@@ -235,9 +235,13 @@ fn wait_until_serving(
     key: &SshKey,
     limit: Duration,
 ) -> Result<(), ImageError> {
+    // The first boot repeats failed checks without end, but the disk of a local VM stays the same.
     let script = format!(
-        "if [ -e {} ]; then holdfast get hello >/dev/null && echo serving; else systemctl is-failed provision-first-boot; fi",
-        paths::FIRST_BOOT_DONE
+        "if [ -e {done} ]; then holdfast get hello >/dev/null && echo serving; \
+         elif grep -qs '^disk[.]' {message} || systemctl is-failed -q provision-first-boot; then cat {message} || true; \
+         else false; fi",
+        done = paths::FIRST_BOOT_DONE,
+        message = paths::MOTD_FILE,
     );
     let step = Step::start("boot", format!("Waiting for {}", machine.name));
     let guest = vm.guest(key);
@@ -249,7 +253,7 @@ fn wait_until_serving(
         let poll_start = clock::now();
         match guest.try_text(&["sh", "-c", &script]).as_deref() {
             Some("serving") => Some(Ok(())),
-            Some(_) => Some(Err("its first boot failed".to_owned())),
+            Some(reason) => Some(Err(format!("its first boot failed\n{reason}").trim_end().to_owned())),
             None => {
                 let pause = poll_start.elapsed() * POLL_PAUSE_FACTOR;
                 std::thread::sleep(pause.clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX));
