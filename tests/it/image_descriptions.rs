@@ -177,6 +177,42 @@ fn added_file_without_effect_is_named() {
 }
 
 #[test]
+fn added_unit_is_listed_as_enabled_or_named_in_a_warning() {
+    let image = with_file("/etc/systemd/system/agent.service");
+    let unit = "[Install]\nWantedBy=multi-user.target\n";
+    check(
+        &[("image.toml", &image), ("own", unit)],
+        0,
+        &["unit agent.service  # enabled"],
+        &["warn"],
+    );
+    let said = [
+        "warn",
+        "agent.service is not enabled, because it has no section [Install]",
+    ];
+    check(&[("image.toml", &image), ("own", "[Service]\n")], 0, &said, &[]);
+}
+
+#[test]
+fn image_that_gets_no_user_data_is_named() {
+    let image = with_file("/etc/cloud/cloud.cfg.d/99-installer.cfg");
+    let own = "datasource_list: [None]\nnetwork: {config: disabled}\n";
+    let said = ["store/own leaves cloud-init no data source", "store/own disables"];
+    check(&[("image.toml", &image), ("own", own)], 0, &said, &[]);
+}
+
+#[test]
+fn legacy_time_zone_and_check_that_fails_under_qemu_are_named() {
+    let image =
+        like_cluster("[settings]\ndefrag.on_calendar = 'Sat 02:00 US/Eastern'\npreflight.require = ['disk.device']");
+    let said = [
+        "US/Eastern, so the timer gets its current name, America/New_York",
+        "cannot pass under QEMU",
+    ];
+    check(&[("image.toml", &image)], 0, &said, &[]);
+}
+
+#[test]
 fn setting_that_a_cluster_file_replaces_is_named() {
     let image = like_cluster("settings.listen.metrics = []");
     check(

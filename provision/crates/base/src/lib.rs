@@ -23,4 +23,5 @@ pub mod size;
 pub mod subprocess;
 pub mod text;
 pub mod time_zone;
+pub mod unit_file;
 pub mod version;

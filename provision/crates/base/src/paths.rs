@@ -107,6 +107,8 @@ pub const ROOT_KEYS: &str = "/root/.ssh/authorized_keys";
 pub const SERVER_UNIT: &str = "holdfast.service";
 /// Directory of the rendered units.
 pub const UNIT_DIR: &str = "/etc/systemd/system";
+/// The program that fetches and applies the user data of a cloud.
+pub const CLOUD_INIT: &str = "/usr/bin/cloud-init";
 
 /// Server binaries that belong neither to the package nor to the image: the ones replaced by an upgrade, and the ones
 /// that `provision upgrade FILE` installed.

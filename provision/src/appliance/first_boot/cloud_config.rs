@@ -219,7 +219,7 @@ fn root_keys(document: &Value) -> Vec<String> {
     keys
 }
 
-pub(super) fn yaml(text: &str) -> Result<Value, String> {
+pub(crate) fn yaml(text: &str) -> Result<Value, String> {
     serde_saphyr::from_str(text).map_err(|error| {
         // The further lines quote the text, which may have secrets.
         let message = error.to_string();

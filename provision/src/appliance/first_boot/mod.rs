@@ -17,7 +17,7 @@
 //! [`crate::appliance::seed`].
 
 mod certificates;
-mod cloud_config;
+pub(super) mod cloud_config;
 mod cloud_init;
 mod cluster_seed;
 pub(super) mod console;

@@ -22,9 +22,6 @@ pub(super) fn find(root: &Path) -> Vec<String> {
     if !TIME_DAEMONS.into_iter().any(has) {
         warn("nothing synchronises the clock, on which certificates and backups rely; install chrony");
     }
-    if !has_cloud_init(root) {
-        warn("cloud-init is missing or disabled, so a seed cannot set users, commands or a network-config");
-    }
     let has_networkd =
         has("/etc/systemd/system/multi-user.target.wants/systemd-networkd.service") || has("/run/systemd/netif/state");
     if !has_networkd {
@@ -49,11 +46,6 @@ pub(super) fn find(root: &Path) -> Vec<String> {
     warnings
 }
 
-/// Whether cloud-init will apply the seed of a host.
-pub(super) fn has_cloud_init(root: &Path) -> bool {
-    root.join("usr/bin/cloud-init").exists() && !root.join("etc/cloud/cloud-init.disabled").exists()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -75,14 +67,7 @@ mod tests {
 
     #[test]
     fn each_shortcoming_of_a_base_is_named() {
-        let expected = [
-            "clock",
-            "cloud-init",
-            "networkd",
-            "node-exporter",
-            "unattended",
-            "password of packer",
-        ];
+        let expected = ["clock", "networkd", "node-exporter", "unattended", "password of packer"];
         check(
             &["usr/bin/unattended-upgrade"],
             "root:*:1\npacker:$y$abc:1\n",
@@ -94,7 +79,6 @@ mod tests {
     fn complete_base_has_no_warning() {
         let files = [
             "usr/sbin/chronyd",
-            "usr/bin/cloud-init",
             "run/systemd/netif/state",
             "usr/bin/prometheus-node-exporter",
             "usr/bin/unattended-upgrade",

@@ -10,6 +10,7 @@ mod replaced_files;
 pub(crate) mod review;
 mod settings;
 mod sysprep;
+mod user_data;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,6 +20,7 @@ use nix::sys::stat::{Mode, umask};
 use provision_base::config_file;
 use provision_base::config_layers::merged;
 use provision_base::subprocess::Subprocess;
+use provision_base::time_zone;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
@@ -27,7 +29,8 @@ use toml::Table;
 use self::settings::ImageSettings;
 use crate::command::confirm::prompt_yes_no;
 use crate::command::{CommandError, Hint};
-use crate::config::{self, ConfigSource};
+use crate::config::{self, ConfigSource, Spec};
+use crate::desired::jobs::jobs;
 use crate::exit_code::Exit;
 use crate::host::files::lock::FileLock;
 use crate::host::{HostError, RealHost};
@@ -127,6 +130,7 @@ pub(crate) fn run(arguments: &InstallArguments, output: &Output) -> Result<Exit,
     let candidate = PreparedTarget::gather(&tree, settings.configuration(&tree)?)?;
     refusal::refuse_used_host(&tree, &candidate)?;
     replaced_files::refuse_conflicts(&candidate)?;
+    refuse_missing_time_zone(&candidate.configuration.spec)?;
     if !Path::new(paths::SERVER_BINARY).exists() {
         let cause = format!("the image would have no server: {} is missing", paths::SERVER_BINARY);
         return Err(CommandError::failed(cause).hint(Hint::text("install the package holdfast first")));
@@ -147,15 +151,34 @@ pub(crate) fn run(arguments: &InstallArguments, output: &Output) -> Result<Exit,
     setup::apply_files(&mut prepared, Goal::Configured, output)?;
     settings::share_with_service(&defaults)?;
 
-    for warning in base_warnings::find(Path::new("/")) {
-        output.log(StepStatus::Warning, "base", &warning, json!({}));
-    }
     sysprep::generalize_guest(output)?;
+
+    // Only now, because `cloud-init clean` removes the settings of some installers.
+    let root = Path::new("/");
+    for warning in base_warnings::find(root).iter().chain(&user_data::warnings(root)) {
+        output.log(StepStatus::Warning, "base", warning, json!({}));
+    }
     output.result(InstalledImage { image: name.clone() });
     output.line(&format!(
         "This guest is now the image {name}. Next: shut it down; its next boot is the first boot of a host."
     ));
     Ok(Exit::Done)
+}
+
+/// systemd would refuse the timer, so no host of the image would run its job.
+fn refuse_missing_time_zone(spec: &Spec) -> Result<(), CommandError> {
+    let enabled = jobs(spec).into_iter().filter(|job| job.is_enabled);
+    for (section, schedule) in enabled.filter_map(|job| job.schedule) {
+        if let Some(zone) = time_zone::of_schedule(schedule.as_str())
+            && !Path::new(time_zone::ZONE_DIR).join(zone).exists()
+        {
+            let cause = format!("this system lacks the time zone {zone} of {section}.on_calendar");
+            return Err(
+                CommandError::bad_configuration(cause).hint(Hint::text("install or upgrade the package tzdata"))
+            );
+        }
+    }
+    Ok(())
 }
 
 /// The guest as a directory tree, in which a plan starts nothing.

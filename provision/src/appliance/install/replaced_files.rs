@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use provision_base::unit_file::PERSISTENT_UNIT_DIRS;
+
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::nearest;
 use crate::host::facts::unit_name;
@@ -14,13 +16,6 @@ use crate::setup::plan::{Conflict, ConflictKind, Goal};
 use crate::setup::plan_files;
 
 use super::sysprep::list_dir;
-
-/// The units in [`UNIT_DIR`] hide those of the same name in these directories.
-const VENDOR_UNIT_DIRS: [&str; 3] = [
-    "/usr/local/lib/systemd/system",
-    "/usr/lib/systemd/system",
-    "/lib/systemd/system",
-];
 
 /// The values of a unit's directives, by section and name.
 type Directives<'a> = BTreeMap<(&'a str, &'a str), Vec<&'a str>>;
@@ -92,7 +87,7 @@ fn alternatives(image: &PreparedTarget, path: &str) -> Vec<Hint> {
 fn changed_directives<'a>(rendered: &str, own: &'a str) -> Directives<'a> {
     let rendered = directives(rendered);
     let mut changed = directives(own);
-    // systemd ignores this section in a drop-in.
+    // The settings decide whether the unit is enabled.
     changed.retain(|key, values| key.0 != "Install" && rendered.get(key) != Some(values));
     changed
 }
@@ -139,7 +134,7 @@ fn rendered_units(image: &PreparedTarget) -> Vec<&str> {
 /// A warning for each unit that a rendered one hides. `image` must not have Holdfast's package, whose units are such.
 pub(super) fn hidden_units(image: &PreparedTarget) -> Vec<String> {
     let mut warnings = Vec::new();
-    for dir in VENDOR_UNIT_DIRS {
+    for dir in PERSISTENT_UNIT_DIRS.into_iter().filter(|dir| *dir != UNIT_DIR) {
         for unit in rendered_units(image) {
             let path = format!("{dir}/{unit}");
             if image.facts.target.path(&path).exists() {

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use provision_base::image_review::{Review, ReviewedSetting};
+use provision_base::time_zone;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
 
-use super::{image_files, replaced_files};
+use super::{image_files, replaced_files, user_data};
 use crate::cluster_file::listeners::{KEYS_OF_CLUSTER_FILE, is_default_of_cluster_file};
 use crate::command::CommandError;
 use crate::config::{AdvertisedUrl, CheckId, Cluster, HttpUrl, Spec, StartMode, exposure};
@@ -48,7 +49,16 @@ pub(crate) fn run(arguments: &ReviewArguments, output: &Output) -> Result<Exit, 
     }
 
     warn(&image, output)?;
-    for text in replaced_files::hidden_units(&image) {
+    let mut warnings = replaced_files::hidden_units(&image);
+    warnings.extend(user_data::warnings(&arguments.tree));
+    if spec.required_checks.contains(&CheckId::DiskDevice) {
+        warnings.push(
+            "preflight.require has disk.device, which cannot pass under QEMU or on most other virtual disks, so the \
+             server will not start in the image's local VMs and tests"
+                .to_owned(),
+        );
+    }
+    for text in warnings {
         log_warning(&text, output);
     }
 
@@ -102,6 +112,7 @@ pub(super) fn warn(image: &PreparedTarget, output: &Output) -> Result<(), Comman
     let spec = &image.configuration.spec;
     let mut warnings = spec.notes.clone();
     warnings.extend(replaced_files::misnamed(image)?);
+    warnings.extend(legacy_time_zones(&image.configuration));
     if spec.listen.client.iter().all(HttpUrl::is_loopback) {
         warnings.push(
             "other machines cannot reach the hosts of this image, because listen.client is on loopback".to_owned(),
@@ -136,6 +147,20 @@ pub(super) fn warn(image: &PreparedTarget, output: &Output) -> Result<(), Comman
 
 fn log_warning(text: &str, output: &Output) {
     output.log(StepStatus::Warning, super::PHASE, text, json!({}));
+}
+
+fn legacy_time_zones(configuration: &Configuration) -> impl Iterator<Item = String> {
+    let schedules = configuration
+        .origins
+        .iter()
+        .filter(|(key, _)| key.ends_with(".on_calendar"));
+    schedules.filter_map(|(key, origin)| {
+        let legacy = time_zone::of_schedule(origin.value.trim_matches(['"', '\'']))?;
+        let current = time_zone::replacement(legacy)?;
+        Some(format!(
+            "{key}: Debian 13 lacks the time zone {legacy}, so the timer gets its current name, {current}"
+        ))
+    })
 }
 
 fn keys_for_cluster_file(configuration: &Configuration) -> impl Iterator<Item = &'static str> {

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use provision_base::subprocess::Subprocess;
 use serde_json::json;
 
-use super::base_warnings::has_cloud_init;
+use super::user_data::has_cloud_init;
 use crate::appliance::first_boot::hostname::reset_host_name;
 use crate::host::systemd;
 use crate::host::{HostError, file_error};
 use crate::output::{Output, StepStatus};
-use crate::paths::SERVER_UNIT;
+use crate::paths::{CLOUD_INIT, SERVER_UNIT};
 use crate::setup::first_boot_state;
 
 const PHASE: &str = "sysprep";
@@ -20,8 +20,6 @@ const PHASE: &str = "sysprep";
 /// Services to stop, if installed, because they would rewrite their state at shutdown.
 const UNITS_TO_STOP: [&str; 2] = ["chrony.service", "systemd-random-seed.service"];
 const UNIT_DIR: &str = "/usr/lib/systemd/system";
-/// Cloud base images include cloud-init, which fetches keys and a hostname at first boot.
-const CLOUD_INIT: &str = "/usr/bin/cloud-init";
 /// Exists if cloud-init has run.
 const CLOUD_INIT_INSTANCES: &str = "/var/lib/cloud/instances";
 /// Settings from the build's seed that `cloud-init clean` keeps: the guest's addresses, and logins with a password. Each

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+pub(crate) use provision_base::unit_file::{Directive, parse_directives, split_name};
+
 use crate::host::records::state_file;
 use crate::host::{HostError, Target};
 use crate::paths::SERVER_UNIT;
@@ -23,13 +25,6 @@ pub(super) const UNIT_DIRS: [&str; 13] = [
     "/lib/systemd/system",
     "/run/systemd/generator.late",
 ];
-
-/// The prefix and the instance of a unit's name, and its type. The instance may be empty.
-pub(crate) fn split_name(unit: &str) -> (&str, &str, &str) {
-    let (stem, kind) = unit.rsplit_once('.').unwrap_or((unit, "service"));
-    let (prefix, instance) = stem.split_once('@').unwrap_or((stem, ""));
-    (prefix, instance, kind)
-}
 
 /// The unit's name, and that of its template if it has one.
 pub(crate) fn file_names(unit: &str) -> Vec<String> {
@@ -119,36 +114,6 @@ fn read(target: &Target, unit: &str) -> (Vec<DropInSetting>, Vec<HostError>) {
         }
     }
     (settings, errors)
-}
-
-/// One assignment in a unit file.
-#[derive(Debug)]
-pub(crate) struct Directive {
-    pub(crate) section: String,
-    pub(crate) key: String,
-    pub(crate) value: String,
-}
-
-/// See systemd.syntax(7).
-pub(crate) fn parse_directives(text: &str) -> Vec<Directive> {
-    let lines: Vec<&str> = text
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.starts_with(['#', ';']))
-        .collect();
-    let (mut directives, mut section) = (Vec::new(), String::new());
-    for line in lines.join("\n").replace("\\\n", " ").lines() {
-        if line.starts_with('[') {
-            section = line.trim_matches(['[', ']']).to_owned();
-        } else if let Some((key, value)) = line.split_once('=') {
-            directives.push(Directive {
-                section: section.clone(),
-                key: key.trim().to_owned(),
-                value: value.trim().to_owned(),
-            });
-        }
-    }
-    directives
 }
 
 fn parse(file: &str, text: &str, settings: &mut Vec<DropInSetting>) {

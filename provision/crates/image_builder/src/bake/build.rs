@@ -20,6 +20,7 @@ use crate::bake::packer::{self, FinishOptions, PreparedInputs};
 use crate::bake::quick_boot;
 use crate::bake::review::review;
 use crate::bake::template;
+use crate::bake::time_zones;
 use crate::base::{self, BaseFiles, tools};
 use crate::description::{ImageDescription, lookup};
 use crate::support::accelerator::Accelerator;
@@ -117,7 +118,7 @@ pub(crate) fn prepare_inputs(plan: &BakePlan) -> Result<PathBuf, ImageError> {
 
 fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
     // Before the inputs are replaced, so that a mistake leaves them usable.
-    review(&plan.description, &plan.provisioner, &plan.server)?;
+    let settings = review(&plan.description, &plan.provisioner, &plan.server)?;
 
     template::fit_to_packer(&plan.template, packer::version().ok())?;
     let out = absolute(&plan.out)?;
@@ -162,6 +163,7 @@ fn prepare(plan: &BakePlan) -> Result<Inputs, ImageError> {
         options: plan.options.clone(),
     };
     prepared.write(&dir)?;
+    time_zones::check(&plan.description, &settings, &base.disk, &dir)?;
     Ok(Inputs {
         dir,
         base,

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs the packages and files of an image description, and runs its scripts. It runs as root in the guest that is
-# being baked, in the unpacked archive that stage.rs describes.
+# Installs the packages and files of an image description, enables its units, and runs its scripts. It runs as root in
+# the guest that is being baked, in the unpacked archive that stage.rs describes.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 staged=$PWD
@@ -31,6 +31,13 @@ if [ -f files.list ]; then
         install -D --no-target-directory --mode="$mode" "files/$number" "$destination"
         number=$((number + 1))
     done <files.list
+fi
+
+# Before the scripts, so that one of them can disable a unit again.
+if [ -s units.list ]; then
+    echo "Enabling the units"
+    mapfile -t units <units.list
+    systemctl enable --no-reload -- "${units[@]}"
 fi
 
 for script in "$staged"/scripts/*/*; do

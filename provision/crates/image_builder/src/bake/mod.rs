@@ -11,3 +11,4 @@ pub(crate) mod stage;
 mod template;
 #[cfg(test)]
 mod template_tests;
+mod time_zones;

@@ -9,14 +9,15 @@ use std::path::{Path, PathBuf};
 use provision_base::checks::Checks;
 use provision_base::config_file::CONFIG_BYTES_MAX;
 use provision_base::hint::Hint;
-use provision_base::image_review::Review;
+use provision_base::image_review::{Review, ReviewedSetting};
 use provision_base::output::{StepEvent, StepStatus};
-use provision_base::paths::{CONFIG_DIR, CONFIG_FILE, IMAGE_LAYERS, NODE_EXPORTER};
+use provision_base::paths::{CLOUD_INIT, CONFIG_DIR, CONFIG_FILE, IMAGE_LAYERS, NODE_EXPORTER};
 use provision_base::progress::{note, warn};
 use provision_base::subprocess::{CommandOutput, Subprocess};
 use serde::Deserialize;
 
 use crate::description::configuration::Source;
+use crate::description::units::{self, Activation, AddedUnit};
 use crate::description::{ImageDescription, unused_files};
 use crate::support::error::{ImageError, file_error};
 use crate::support::paths::{absolute, relative};
@@ -41,9 +42,14 @@ struct Tree {
     names: Vec<(String, String)>,
 }
 
-/// `provisioner` and `server` are the binaries that the image gets.
-pub(crate) fn review(description: &ImageDescription, provisioner: &Path, server: &Path) -> Result<(), ImageError> {
+/// `provisioner` and `server` are the binaries that the image gets. Returns the image's settings.
+pub(crate) fn review(
+    description: &ImageDescription,
+    provisioner: &Path,
+    server: &Path,
+) -> Result<Vec<ReviewedSetting>, ImageError> {
     let unused = unused_files::check(description)?;
+    let units = units::read(description)?;
     Checks::parse(&description.checks()?)
         .map_err(|message| ImageError::invalid(&description.dir.join("checks.toml"), message.to_string()))?;
 
@@ -51,14 +57,14 @@ pub(crate) fn review(description: &ImageDescription, provisioner: &Path, server:
         PHASE,
         format!("The image {} has {}, with:", description.name, description.system.name),
     );
-    let mut warnings = Vec::new();
+    let (mut settings, mut warnings) = (Vec::new(), Vec::new());
     // A missing binary is reported when the bake needs it.
     if provisioner.is_file() {
         let mktemp = Subprocess::new("mktemp").arg("--directory");
         let scratch = PathBuf::from(mktemp.run()?.text());
         let reviewed = review_settings(description, &absolute(provisioner)?, server, &scratch);
         remove(&scratch)?;
-        warnings = reviewed?;
+        (settings, warnings) = reviewed?;
     } else {
         warnings.push(format!(
             "its settings are not checked, because {} is missing",
@@ -67,19 +73,20 @@ pub(crate) fn review(description: &ImageDescription, provisioner: &Path, server:
     }
 
     show_additions(description);
+    warnings.extend(show_units(&units, description));
     for text in unused.iter().chain(&warnings) {
         warn(PHASE, text);
     }
-    Ok(())
+    Ok(settings)
 }
 
-/// Prints the settings, and returns the warnings about them.
+/// Prints the settings, and returns them with the warnings about them.
 fn review_settings(
     description: &ImageDescription,
     provisioner: &Path,
     server: &Path,
     scratch: &Path,
-) -> Result<Vec<String>, ImageError> {
+) -> Result<(Vec<ReviewedSetting>, Vec<String>), ImageError> {
     let mut tree = Tree::of_system(description, scratch.join("image"))?;
     tree.add_sources(&description.configuration.sources)?;
     for (destination, source) in description.customization.files() {
@@ -109,6 +116,25 @@ fn show_additions(description: &ImageDescription) {
     }
 }
 
+/// Prints how each unit starts, and returns a warning for each that does not.
+fn show_units(units: &[AddedUnit], description: &ImageDescription) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for unit in units {
+        let name = &unit.name;
+        match unit.activation(units) {
+            Activation::Enabled => note(PHASE, format!("  unit {name}  # enabled")),
+            Activation::StartedBy(other) => note(PHASE, format!("  unit {name}  # started by {other}")),
+            // A script may enable it in another way.
+            Activation::Never(why) if !description.customization.scripts.is_empty() => {
+                note(PHASE, format!("  unit {name}  # not enabled, because {why}"));
+            }
+            Activation::Never(why) => warnings.push(format!("{name} is not enabled, because {why}")),
+            Activation::Unchanged => {}
+        }
+    }
+    warnings
+}
+
 impl Tree {
     /// A tree with the files of the image's base system.
     fn of_system(description: &ImageDescription, root: PathBuf) -> Result<Tree, ImageError> {
@@ -121,12 +147,15 @@ impl Tree {
             tree.copy(&system.file(&target.to_string_lossy()), target)?;
         }
 
-        let packages = [&system.packages, &description.customization.packages];
-        if packages
-            .into_iter()
-            .flatten()
-            .any(|name| NODE_EXPORTER.ends_with(&format!("/{name}")))
-        {
+        // Empty files stand in for the programs that `provision` looks for.
+        let installs = |program: &str| {
+            let mut packages = system.packages.iter().chain(&description.customization.packages);
+            packages.any(|package| program.strip_prefix("/usr/bin/") == package.split('=').next())
+        };
+        if installs(CLOUD_INIT) {
+            tree.write(CLOUD_INIT.as_ref(), b"", "")?;
+        }
+        if installs(NODE_EXPORTER) {
             tree.write(NODE_EXPORTER.as_ref(), b"", "")?;
             let layer = tree.path(&Path::new(IMAGE_LAYERS).join("10-node-exporter.toml"));
             tree.names
@@ -215,8 +244,8 @@ impl Tree {
         message.replace(&*self.root.to_string_lossy(), "")
     }
 
-    /// Prints the settings in the output of `provision image review`, and returns its warnings.
-    fn read_review(&self, output: CommandOutput) -> Result<Vec<String>, ImageError> {
+    /// Prints the settings in the output of `provision image review`, and returns them with its warnings.
+    fn read_review(&self, output: CommandOutput) -> Result<(Vec<ReviewedSetting>, Vec<String>), ImageError> {
         let mut warnings = Vec::new();
         for line in output.stdout_text().lines() {
             match serde_json::from_str(line) {
@@ -228,11 +257,11 @@ impl Tree {
                     return Err(hints.into_iter().fold(error, ImageError::hint));
                 }
                 Ok(Event::Result { result }) => {
-                    for setting in result.settings {
+                    for setting in &result.settings {
                         let file = self.with_own_names(&setting.file);
                         note(PHASE, format!("  {} = {}  # {file}", setting.key, setting.value));
                     }
-                    return Ok(warnings);
+                    return Ok((result.settings, warnings));
                 }
                 Ok(Event::Step(_)) | Err(_) => {}
             }

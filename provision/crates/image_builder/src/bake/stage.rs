@@ -11,6 +11,7 @@
 //! packages.list      for a cloud: the packages that the guest downloads
 //! files/N            the content of each file, the record included
 //! files.list         mode and destination of each, separated by NUL bytes
+//! units.list         the units to enable, one a line
 //! scripts/N/NAME
 //! ```
 
@@ -19,17 +20,19 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use provision_base::hint::Hint;
+use provision_base::image_review::ReviewedSetting;
 use provision_base::progress::Step;
 use provision_base::shell_command;
 use provision_base::subprocess::Subprocess;
 
-use super::download;
+use super::{download, time_zones};
 use crate::artifacts::additions::{CustomizationRecord, RECORD_PATH};
 use crate::bake::packer::PreparedInputs;
 use crate::bake::review::review;
 use crate::base::check_mirror;
 use crate::description::ImageDescription;
 use crate::description::customization::Customization;
+use crate::description::units::{self, Activation};
 use crate::support::error::{ImageError, file_error};
 use crate::support::programs::{find_provisioner, find_server};
 use crate::support::remove::remove;
@@ -66,11 +69,15 @@ pub(crate) struct StageArguments {
 }
 
 pub(crate) fn stage(arguments: &StageArguments) -> Result<(), ImageError> {
-    let description = read_description(arguments)?;
+    let (description, settings) = read_description(arguments)?;
     check_summary(arguments, &description)?;
     let customization = &description.customization;
     let work = arguments.archive.with_extension("parts");
     remove(&work)?;
+    if let Some(base) = &arguments.base {
+        time_zones::check(&description, &settings, base, &work)?;
+    }
+
     let tree = work.join("tree");
     write(&tree.join("provision.toml"), description.configuration.content()?)?;
     write(&tree.join("install.sh"), INSTALL_SCRIPT)?;
@@ -94,6 +101,7 @@ pub(crate) fn stage(arguments: &StageArguments) -> Result<(), ImageError> {
     }
     if !customization.is_empty() {
         stage_files_and_scripts(customization, &tree)?;
+        stage_units(&description, &tree)?;
     }
     Subprocess::new("tar")
         .args(["--create".as_ref(), "--file".as_ref(), arguments.archive.as_os_str()])
@@ -128,7 +136,7 @@ fn check_summary(arguments: &StageArguments, description: &ImageDescription) -> 
 
 /// Also checks the description: with prepared inputs against their base system and their binaries, and otherwise with the
 /// installed binaries.
-fn read_description(arguments: &StageArguments) -> Result<ImageDescription, ImageError> {
+fn read_description(arguments: &StageArguments) -> Result<(ImageDescription, Vec<ReviewedSetting>), ImageError> {
     let (mut description, provisioner, server) = match (&arguments.inputs, &arguments.base) {
         (Some(inputs), Some(base)) => {
             let description = PreparedInputs::read(inputs)?.description(inputs, &arguments.image, base)?;
@@ -146,8 +154,8 @@ fn read_description(arguments: &StageArguments) -> Result<ImageDescription, Imag
     if let Some(file) = &arguments.provision_file {
         description.configuration.add_variant(file, &description.dir);
     }
-    review(&description, &provisioner, &server)?;
-    Ok(description)
+    let settings = review(&description, &provisioner, &server)?;
+    Ok((description, settings))
 }
 
 fn stage_files_and_scripts(customization: &Customization, tree: &Path) -> Result<(), ImageError> {
@@ -164,6 +172,15 @@ fn stage_files_and_scripts(customization: &Customization, tree: &Path) -> Result
         copy(script, &tree.join(format!("scripts/{index}/{}", recorded.name)))?;
     }
     Ok(())
+}
+
+fn stage_units(description: &ImageDescription, tree: &Path) -> Result<(), ImageError> {
+    let units = units::read(description)?;
+    let enabled = units
+        .iter()
+        .filter(|unit| unit.activation(&units) == Activation::Enabled);
+    let lines = Vec::from_iter(enabled.map(|unit| format!("{}\n", unit.name)));
+    write(&tree.join("units.list"), lines.concat())
 }
 
 fn copy(from: &Path, to: &Path) -> Result<(), ImageError> {

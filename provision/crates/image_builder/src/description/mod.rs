@@ -8,6 +8,7 @@ pub(crate) mod configuration;
 pub(crate) mod customization;
 pub(crate) mod lookup;
 pub(crate) mod mirror;
+pub(crate) mod units;
 pub(crate) mod unused_files;
 
 use std::collections::BTreeMap;
