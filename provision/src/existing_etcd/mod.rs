@@ -361,7 +361,7 @@ impl Settings {
                     ByteSize::from_bytes(quota)
                 ));
             }
-            table.add_flag("quota-backend-bytes", text(&format!("{quota}B")));
+            table.add_flag("quota-backend-bytes", text(&ByteSize::from_bytes(quota).to_string()));
         }
         let retention = self.get("auto-compaction-retention").unwrap_or("0");
         let mode = self.get("auto-compaction-mode").unwrap_or("periodic");
@@ -378,7 +378,11 @@ impl Settings {
                 (_, Some(0)) if flag.name == "snapshot-count" => continue,
                 // TOML has no larger integers, and gRPC no larger messages.
                 (FlagUnit::Count, Some(count)) => count.min(i64::MAX.into()).to_string(),
-                (FlagUnit::Bytes, Some(bytes)) => text(&format!("{}B", bytes.min(REQUEST_MAX.bytes().into()))),
+                (FlagUnit::Bytes, Some(bytes)) => match u64::try_from(bytes.min(REQUEST_MAX.bytes().into())) {
+                    Ok(bytes) => text(&ByteSize::from_bytes(bytes).to_string()),
+                    // The validation reports a negative size.
+                    Err(_) => text(&format!("{bytes}B")),
+                },
                 (FlagUnit::Milliseconds, Some(millis)) => text(&format!("{millis}ms")),
             };
             table.add_flag(flag.name, value);
