@@ -125,6 +125,26 @@ fn refused_command_lines_match_their_transcript() {
 }
 
 #[test]
+fn render_of_a_cluster_matches_its_transcript() {
+    let mut transcript = Transcript::new();
+    transcript.edit(
+        "common.toml",
+        "storage.quota = \"1GiB\"\ndeploy.packages = [\"holdfast.deb\"]\n",
+    );
+    let staging = "like = \"common.toml\"\n[[hosts]]\nname = \"db-1\"\naddress = \"10.0.0.1\"\n";
+    transcript.edit("staging.toml", staging);
+    transcript.run("render --cluster staging.toml --show-origin");
+    for common in [
+        "storage.quota = \"32GiB\"\n",
+        "tls.mode = \"off\"\nbackup.on_calendar = \"*-02-30\"\n",
+    ] {
+        transcript.edit("common.toml", common);
+        transcript.run("render --cluster staging.toml --out rendered");
+    }
+    transcript.check("render");
+}
+
+#[test]
 fn first_plan_matches_its_transcript() {
     let mut transcript = Transcript::new();
     transcript.run("apply --root tree --plan");

@@ -30,8 +30,8 @@ use crate::backup::commands as backup;
 use crate::checks::command as check;
 use crate::command::{CommandError, rerun};
 use crate::deploy::commands::{
-    all_hosts, create_backup, deploy, init_config, issue, rotate_ca, starter, status as cluster_status, teardown,
-    update_os as update_all_hosts,
+    all_hosts, create_backup, deploy, init_config, issue, render as render_cluster, rotate_ca, starter,
+    status as cluster_status, teardown, update_os as update_all_hosts,
 };
 use crate::exit_code::Exit;
 use crate::host::records::deployed;
@@ -252,6 +252,9 @@ fn execute(
         Command::Deploy(arguments) => deploy::run(arguments, output),
         Command::Teardown(arguments) => teardown::run(arguments, output),
         Command::Request(_) => unreachable!("it was served above"),
+        Command::Render(arguments) if let Some(file) = &arguments.cluster => {
+            render_cluster::run(file, arguments, output)
+        }
         Command::Render(arguments) => render::run(global, arguments, output),
         Command::Plan(arguments) => plan::run(global, arguments, output),
         Command::Apply(arguments) => apply::run(global, arguments, output),

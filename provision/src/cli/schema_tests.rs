@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::explain;
 use super::table::COMMANDS;
-use crate::appliance::seed::settings::RawSettings;
+use crate::cluster_file::seed::RawSettings;
 use crate::config::RawSpec;
 
 /// The compiler warns about a feature's list that is missing here.

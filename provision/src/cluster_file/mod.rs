@@ -9,6 +9,7 @@ pub(crate) mod origins;
 mod parents;
 #[cfg(test)]
 mod parents_tests;
+pub(crate) mod seed;
 pub(crate) mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,8 +46,6 @@ pub(crate) const DERIVED_KEYS: [&str; 6] = [
 /// The keys of the file, and of one host, that are not part of `provision.toml`.
 const FILE_KEYS: [&str; 5] = [LIKE, "deploy", "seed", "hosts", "clients"];
 const HOST_KEYS: [&str; 4] = ["name", "address", "ssh", "seed"];
-/// The starts of the key types of OpenSSH.
-const KEY_TYPES: [&str; 3] = ["ssh-", "ecdsa-", "sk-"];
 /// Stands for the bucket of a host's image, while the keys that a file overrides in it are validated.
 const UNKNOWN_BUCKET: &str = "backup.remote = { kind = 's3', endpoint = 'https://unknown.invalid', bucket = 'unknown', \
                               credentials = 'instance', encrypt_to = [] }";
@@ -229,6 +228,19 @@ impl HostEntry {
         self.settings.to_config()
     }
 
+    /// The same host with other `settings`, before the defaults of its image are known.
+    pub(crate) fn with_settings(&self, settings: Settings) -> Result<HostEntry, ConfigError> {
+        let spec = spec_without_image(&settings).map_err(|(_, issues)| ConfigError {
+            source_name: self.name.to_string(),
+            issues,
+        })?;
+        Ok(HostEntry {
+            settings,
+            spec,
+            ..self.clone()
+        })
+    }
+
     /// The URL at which clients on other hosts reach the member.
     pub(crate) fn client_url(&self) -> HttpUrl {
         first_url(&self.spec.listen.advertise_client).unwrap_or_else(|| self.spec.local_client())
@@ -289,6 +301,11 @@ impl ClusterFile {
 
     /// The file in which an operator changes `key`: the one that sets it, or else the cluster's own.
     pub(crate) fn source_of(&self, key: &str) -> &Path {
+        // All tables of a list come from one file.
+        let list = ["hosts", "clients"]
+            .into_iter()
+            .find(|list| key.split('.').next() == Some(*list));
+        let key = list.unwrap_or(key);
         self.origins.get(key).map_or(&self.path, |location| &location.file)
     }
 
@@ -542,13 +559,6 @@ fn resolve(file: &Path, given: &Path) -> PathBuf {
         Some((rest, home)) => home.join(rest),
         None => file.parent().unwrap_or(Path::new("")).join(given),
     }
-}
-
-/// Whether an entry of a list of ssh keys is a key itself, and not the path of a file.
-pub(crate) fn is_key_text(entry: &str) -> bool {
-    entry.contains('\n')
-        || entry.contains("PRIVATE KEY")
-        || (entry.contains(' ') && KEY_TYPES.iter().any(|start| entry.starts_with(start)))
 }
 
 /// Checks the keys of one file, which need not be complete, where they stand in its text. So an error has its line number.

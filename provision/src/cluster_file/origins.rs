@@ -96,9 +96,10 @@ impl Origins {
         issue_at(location, format!("{}{}", found.message, notes.concat()))
     }
 
-    /// Begins `error` with the location of the first key of `table` that it names.
-    pub(crate) fn locate(&self, table: &str, error: CommandError) -> CommandError {
-        match self.named_in(&error.cause().to_string(), table).first() {
+    /// Begins `error` with the location of the first key that it names in one of `tables`. `""` stands for whole keys.
+    pub(crate) fn locate(&self, tables: &[&str], error: CommandError) -> CommandError {
+        let cause = error.cause().to_string();
+        match tables.iter().flat_map(|table| self.named_in(&cause, table)).next() {
             Some((_, location)) => error.context(location),
             None => error,
         }

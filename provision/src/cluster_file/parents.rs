@@ -7,7 +7,8 @@ use provision_base::config_layers::{self, PARENTS_MAX};
 use toml::{Table, Value};
 
 use super::origins::{Origins, key_lines};
-use super::{check_types, is_key_text, resolve};
+use super::seed::is_key_text;
+use super::{check_types, resolve};
 use crate::config::{self, ConfigIssue, ConfigSource};
 use crate::host::parent_dir;
 

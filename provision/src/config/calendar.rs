@@ -8,7 +8,7 @@ use provision_base::text::from_text;
 use provision_base::time_zone;
 use serde::{Deserialize, Deserializer};
 
-use self::notation::Schedule;
+use self::notation::{Schedule, YEAR_MAX};
 use super::TimeSpan;
 
 /// Dates fall on the same weekdays again after 28 years.
@@ -56,6 +56,17 @@ impl Calendar {
         const UNCERTAINTY: TimeSpan = TimeSpan::from_secs(2 * 60);
         let interval = TimeSpan::from_secs(60 * self.shortest_interval_minutes()?);
         Some(interval.minus(self.jitter(wanted)).minus(UNCERTAINTY))
+    }
+
+    /// Whether it selects a day that has not ended in every time zone at `now`, which is in Unix seconds.
+    pub(crate) fn has_day_from(&self, now: u64) -> bool {
+        let yesterday = time::OffsetDateTime::from_unix_timestamp(now.cast_signed() - 24 * 3600);
+        let (Some(schedule), Ok(yesterday)) = (Schedule::parse(&self.0), yesterday) else {
+            return true;
+        };
+        std::iter::successors(Some(yesterday.date()), |date| date.next_day())
+            .take_while(|date| date.year() <= YEAR_MAX)
+            .any(|date| schedule.selects_year(date.year()) && schedule.selects(date))
     }
 
     fn shortest_interval_minutes(&self) -> Option<u64> {
@@ -174,6 +185,22 @@ mod tests {
         ] {
             let jitter = Calendar::or_default(None, text).jitter(TimeSpan::from_hours(1));
             assert_eq!(jitter, TimeSpan::from_secs(60 * minutes), "{text}");
+        }
+    }
+
+    #[test]
+    fn past_and_impossible_dates_leave_no_day() {
+        // Sunday, 2027-01-17, 02:00 UTC.
+        let has_day = |text: &str| {
+            Calendar::try_from(text.to_owned())
+                .expect(text)
+                .has_day_from(1_800_151_200)
+        };
+        for text in ["daily", "*-02-29", "2027-01-16 23:00", "2020/10-*-*", "2199-12-31"] {
+            assert!(has_day(text), "{text}");
+        }
+        for text in ["*-02-30", "2027-01-15", "20..26-*-*", "Mon 2027-01-17"] {
+            assert!(!has_day(text), "{text}");
         }
     }
 

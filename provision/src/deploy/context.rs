@@ -479,7 +479,7 @@ impl<'a> Context<'a> {
     }
 }
 
-fn of_own_release(package: Package) -> Result<Package, CommandError> {
+pub(super) fn of_own_release(package: Package) -> Result<Package, CommandError> {
     let (own, its) = (version::release(version::current()), version::release(&package.version));
     if its == own {
         return Ok(package);

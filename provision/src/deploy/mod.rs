@@ -1,6 +1,6 @@
 //! A whole cluster, described by one file on the operator's machine.
 //!
-//! Every command opens a [`context::Context`], and takes up to four steps, which [`converge`] repeats:
+//! Every command but `render` opens a [`context::Context`], and takes up to four steps, which [`converge`] repeats:
 //!
 //! 1. [`observe`] asks each host for its state, and returns one record for each.
 //! 2. [`plan`] derives the steps from these records, without I/O.
@@ -16,6 +16,7 @@ pub(crate) mod context;
 pub(crate) mod converge;
 mod drift;
 pub(crate) mod execute;
+mod generated;
 mod going_back;
 mod image_defaults;
 mod kubernetes_size;
@@ -23,6 +24,7 @@ mod monitoring;
 pub(crate) mod observe;
 pub(crate) mod plan;
 pub(crate) mod read_only;
+mod render;
 pub(crate) mod requests;
 mod results;
 mod secrets;
@@ -35,6 +37,7 @@ pub(crate) use secrets::SecretsDir;
 provision_base::command_results! {
     results::DeploymentPlan => ["deploy"],
     results::DeployedCluster => ["deploy", "recover"],
+    results::RenderedCluster => ["render"],
     results::ClusterStatusResult => ["status"],
     results::Teardown => ["teardown"],
     results::StarterFile => ["init-config"],

@@ -27,6 +27,22 @@ pub(crate) struct DeploymentPlan {
     pub(super) drift: Vec<Drift>,
 }
 
+/// The result of `render --cluster`.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct RenderedCluster {
+    pub(super) hosts: Vec<String>,
+    /// The cluster's file, and then its parents.
+    pub(super) sources: Vec<PathBuf>,
+    /// The number of rendered files, including those that the directory already had.
+    pub(super) files: usize,
+    /// The new and changed files, relative to the directory.
+    pub(super) written: Vec<String>,
+    /// The files of an earlier run that are no longer rendered.
+    pub(super) removed: Vec<String>,
+    /// Why some checks could not run on this machine.
+    pub(super) unchecked: Vec<String>,
+}
+
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct DeployedCluster {
     /// The number of changes on the hosts.

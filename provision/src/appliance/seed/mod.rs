@@ -6,7 +6,6 @@
 
 mod directory;
 mod disk;
-pub(crate) mod settings;
 mod user_data;
 
 pub(crate) use directory::{SeedFiles, SeedSet, write_seeds};

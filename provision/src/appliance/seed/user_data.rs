@@ -6,11 +6,11 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::settings::SeedSettings;
 use super::{Enrollment, SeedDocument};
 use crate::cluster_file::HostEntry;
+use crate::cluster_file::seed::SeedSettings;
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::{TlsMode, is_certificate_name};
+use crate::config::TlsMode;
 use crate::paths::{SEED_FILE, USER_DATA_LAYER};
 use crate::pki::{self, SIGNER_PORT, TokenSecret};
 
@@ -66,18 +66,11 @@ pub(super) fn check_hosts<'a>(entries: &'a [HostEntry], base: &Path) -> Result<V
     }
     let mut hosts: Vec<SeededHost<'_>> = Vec::new();
     for entry in entries {
-        let invalid = |why: String| CommandError::bad_configuration(format!("the seed of {}: {why}", entry.name));
-        let name = entry.name.as_str();
-        if !is_certificate_name(name) || name.starts_with('*') {
-            return Err(invalid(
-                "the name becomes the host name, so use only letters, digits, dashes and dots".to_owned(),
-            ));
+        let settings = SeedSettings::of(entry, base)?;
+        if let Some(path) = settings.missing_files.first() {
+            let cause = format!("ssh_keys: cannot read {}, which does not exist", path.display());
+            return Err(entry.origins.locate(&["seed"], CommandError::bad_configuration(cause)));
         }
-        let settings = SeedSettings::parse(&entry.seed, &entry.address, base).map_err(|error| {
-            entry
-                .origins
-                .locate("seed", error.context(format!("the seed of {name}")))
-        })?;
         hosts.push(SeededHost { entry, settings });
     }
     Ok(hosts)

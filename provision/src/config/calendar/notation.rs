@@ -27,6 +27,8 @@ const WEEKDAYS: [&str; 7] = [
     "saturday",
     "sunday",
 ];
+/// The last year that systemd accepts.
+pub(super) const YEAR_MAX: i32 = 2199;
 /// Seconds are stored in microseconds.
 const SECOND: i64 = 1_000_000;
 /// Largest valid number.
@@ -62,11 +64,12 @@ impl Part {
 /// The values of one field; empty for any value.
 type Parts = Vec<Part>;
 
-/// The days and minutes that an expression selects. Its years, seconds and time zone are validated, but not kept.
+/// The days and minutes that an expression selects. Its seconds and time zone are validated, but not kept.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     /// Monday is 0. Empty for any weekday.
     weekdays: Vec<usize>,
+    years: Parts,
     months: Parts,
     days: Parts,
     counts_days_from_end: bool,
@@ -97,6 +100,11 @@ impl Schedule {
         self.months.is_empty() && self.days.is_empty()
     }
 
+    pub(super) fn selects_year(&self, year: i32) -> bool {
+        contains(&self.years, year, false)
+    }
+
+    /// Whether it selects the day in any year in which that has the same weekday.
     pub(super) fn selects(&self, date: time::Date) -> bool {
         let weekday = usize::from(date.weekday().number_days_from_monday());
         let day = if self.counts_days_from_end {
@@ -126,8 +134,8 @@ impl Schedule {
 }
 
 /// Whether a field selects `value`. Days that count from the end of the month repeat towards that end.
-fn contains(parts: &Parts, value: u8, from_end: bool) -> bool {
-    let value = i64::from(value);
+fn contains(parts: &Parts, value: impl Into<i64>, from_end: bool) -> bool {
+    let value: i64 = value.into();
     let selects = |part: &Part| {
         let is_in_range = match part.end {
             Some(end) => (part.start..=end).contains(&value),
@@ -217,9 +225,10 @@ fn date<'a>(text: &'a str, schedule: &mut Schedule) -> Option<&'a str> {
     };
     let days = if from_end { 1..=28 } else { 1..=31 };
     let year: Parts = year.into_iter().map(expand_year).collect();
-    let fit = all_in_range(&year, &(1970..=2199), false)
+    let fit = all_in_range(&year, &(1970..=i64::from(YEAR_MAX)), false)
         && all_in_range(&month, &(1..=12), false)
         && all_in_range(&day, &days, from_end);
+    schedule.years = year;
     (schedule.months, schedule.days, schedule.counts_days_from_end) = (month, day, from_end);
     (fit && is_over(rest)).then(|| rest.trim_start_matches(' '))
 }

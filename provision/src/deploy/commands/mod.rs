@@ -1,10 +1,11 @@
-//! Commands that run on the operator's machine, and reach the hosts of a cluster's file over ssh.
+//! Commands that run on the operator's machine, and work on a cluster's file.
 
 pub(crate) mod all_hosts;
 pub(crate) mod create_backup;
 pub(crate) mod deploy;
 pub(crate) mod init_config;
 pub(crate) mod issue;
+pub(crate) mod render;
 pub(crate) mod rotate_ca;
 pub(crate) mod starter;
 pub(crate) mod status;

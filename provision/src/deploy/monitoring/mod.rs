@@ -14,30 +14,25 @@
 mod tests;
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::path::Path;
 
 use askama::Template;
 use serde_json::json;
 
 use super::context::Context;
+use super::generated::{Files, Update};
 use crate::cluster_file::HostEntry;
 use crate::command::{CommandError, shell_command};
 use crate::config::TlsMode;
 use crate::desired::RenderError;
 use crate::desired::render::{self, render_template};
-use crate::host::records::state::Sha256Hex;
-use crate::host::{HostError, Ownership, file_error, replace_file};
+use crate::host::HostError;
 use crate::output::StepStatus;
 
 const PHASE: &str = "monitoring";
-const CHECKSUMS: &str = ".checksums";
 const HEADER: &str =
     "# Written by provision deploy from the cluster's file. Once you edit it, it is no longer updated.";
 const NODE_EXPORTER_PORT: u16 = 9100;
-
-/// The content of each file, by its name.
-type Files = BTreeMap<&'static str, String>;
 
 #[derive(Template)]
 #[template(path = "monitoring/scrape.yml", escape = "alerts", syntax = "prometheus")]
@@ -53,13 +48,6 @@ struct Target {
     authority: String,
 }
 
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Saved {
-    written: Vec<&'static str>,
-    /// The operator's files that have missed an update.
-    outdated: Vec<&'static str>,
-}
-
 /// Brings the directory up to date. A failure is only a warning, because the cluster does not depend on these files.
 pub(super) fn update(context: &Context<'_>) {
     if let Err(error) = try_update(context) {
@@ -70,7 +58,7 @@ pub(super) fn update(context: &Context<'_>) {
 fn try_update(context: &Context<'_>) -> Result<(), CommandError> {
     let dir = context.file.path.with_extension("monitoring");
     let saved = save(&dir, &render_files(&context.file.path, &context.file.hosts)?)?;
-    for name in saved.outdated {
+    for name in &saved.outdated {
         let path = dir.join(name);
         let text = format!(
             "kept your version of {}; for the current one, move it away and deploy again",
@@ -78,13 +66,13 @@ fn try_update(context: &Context<'_>) -> Result<(), CommandError> {
         );
         context.warn(PHASE, &text);
     }
-    if saved.written.is_empty() {
+    if saved.to_write.is_empty() {
         return Ok(());
     }
     let text = format!("wrote the files for Prometheus and Grafana into {}", dir.display());
     context
         .output
-        .log(StepStatus::Ok, PHASE, &text, json!({ "files": saved.written }));
+        .log(StepStatus::Ok, PHASE, &text, json!({ "files": saved.to_write }));
 
     let tls_dir = dir.join("tls");
     if needs_tls(&context.file.hosts) && !tls_dir.exists() {
@@ -110,7 +98,7 @@ fn try_update(context: &Context<'_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn render_files(path: &Path, hosts: &[HostEntry]) -> Result<Files, RenderError> {
+pub(super) fn render_files(path: &Path, hosts: &[HostEntry]) -> Result<Files, RenderError> {
     // A cluster has one set of rules, which must expect host metrics if any host exports them.
     let exporter = hosts.iter().find(|host| host_target(host).is_some());
     let mut spec = exporter.unwrap_or(&hosts[0]).spec.clone();
@@ -144,8 +132,8 @@ fn render_files(path: &Path, hosts: &[HostEntry]) -> Result<Files, RenderError> 
         ("alerts.yml", rules.to_owned()),
         (".gitignore", "/tls/\n".to_owned()),
     ];
-    let mut files = Files::from(texts.map(|(name, text)| (name, format!("{HEADER}\n{text}"))));
-    files.insert("dashboard.json", render::dashboard());
+    let mut files = Files::from(texts.map(|(name, text)| (name.to_owned(), format!("{HEADER}\n{text}"))));
+    files.insert("dashboard.json".to_owned(), render::dashboard());
     Ok(files)
 }
 
@@ -201,39 +189,8 @@ fn target_file<'a>(
     lines.collect()
 }
 
-/// Writes the files that differ. It replaces only a file that is still as an earlier run has written it.
-fn save(dir: &Path, files: &Files) -> Result<Saved, HostError> {
-    let read = |name: &str| match std::fs::read(dir.join(name)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some).map_err(file_error("read", dir.join(name).display())),
-    };
-    let write = |name: &str, text: &str| replace_file(&dir.join(name), text.as_bytes(), Ownership::current_user(0o644));
-    std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
-
-    // Without valid checksums, as after a merge conflict, every file that differs counts as the operator's.
-    let recorded: BTreeMap<String, Sha256Hex> =
-        serde_json::from_slice(&read(CHECKSUMS)?.unwrap_or_default()).unwrap_or_default();
-    let mut checksums = recorded.clone();
-    let mut saved = Saved::default();
-    for (&name, text) in files {
-        let wanted = Sha256Hex::of(text.as_bytes());
-        let present = read(name)?.map(|content| Sha256Hex::of(&content));
-        if present.as_ref() != Some(&wanted) {
-            let is_edited = present.is_some() && present.as_ref() != recorded.get(name);
-            if is_edited || dir.join(name).is_symlink() {
-                if recorded.get(name) != Some(&wanted) {
-                    saved.outdated.push(name);
-                }
-                continue;
-            }
-            write(name, text)?;
-            saved.written.push(name);
-        }
-        checksums.insert(name.to_owned(), wanted);
-    }
-
-    if checksums != recorded {
-        write(CHECKSUMS, &format!("{:#}\n", json!(checksums)))?;
-    }
-    Ok(saved)
+fn save(dir: &Path, files: &Files) -> Result<Update, HostError> {
+    let update = Update::new(dir, files)?;
+    update.apply(dir, files)?;
+    Ok(update)
 }

@@ -20,7 +20,7 @@ fn host(name: &str, address: &str, settings: &str) -> HostEntry {
     file.hosts.remove(0)
 }
 
-fn deploy(dir: &Path, hosts: &[HostEntry]) -> Saved {
+fn deploy(dir: &Path, hosts: &[HostEntry]) -> Update {
     save(dir, &render_files(Path::new("c.toml"), hosts).expect("rendered")).expect("saved")
 }
 
@@ -80,12 +80,13 @@ fn files_of_the_operator_are_kept() {
     assert_eq!(deploy(dir, &hosts).outdated, ["alerts.yml"]);
     assert_eq!(read("alerts.yml"), "mine");
     fs::remove_file(dir.join("alerts.yml")).expect("removed");
-    assert_eq!(deploy(dir, &hosts).written, ["alerts.yml"]);
-    assert_eq!(deploy(dir, &hosts[..1]).written, ["members.yml"]);
+    assert_eq!(deploy(dir, &hosts).to_write, ["alerts.yml"]);
+    assert_eq!(deploy(dir, &hosts[..1]).to_write, ["members.yml"]);
 
     // An edit is reported only when it holds back an update.
     fs::write(dir.join("members.yml"), "edited").expect("written");
-    assert_eq!(deploy(dir, &hosts[..1]), Saved::default());
+    let update = deploy(dir, &hosts[..1]);
+    assert!(update.outdated.is_empty() && update.to_write.is_empty());
     assert_eq!(deploy(dir, &hosts).outdated, ["members.yml"]);
     assert_eq!(read("members.yml"), "edited");
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Backups, Host, find_backups};
 use crate::backup::encryption;
-use crate::cluster_file::SecretFile;
+use crate::cluster_file::{HostEntry, SecretFile};
 use crate::command::CommandError;
 use crate::command::guard::{Consent, Loss};
 use crate::config::{KeySource, SecretSource};
@@ -79,7 +79,7 @@ pub(super) fn compare(remote: &Remote) -> Result<SecretFiles, CommandError> {
             continue;
         }
 
-        files.losses.extend(loss_by_wrong_identity(remote, file));
+        files.losses.extend(loss_by_wrong_identity(&remote.entry, file));
         match file.hash() {
             Ok(hash) if present.starts_with(hash.as_str()) => {}
             Ok(_) if present.is_empty() => files.are_outdated = true,
@@ -95,8 +95,8 @@ pub(super) fn compare(remote: &Remote) -> Result<SecretFiles, CommandError> {
 }
 
 /// With an identity of another key pair, every backup would succeed, and none could be restored.
-fn loss_by_wrong_identity(remote: &Remote, file: &SecretFile) -> Option<Loss> {
-    let bucket = remote.entry.spec.backup.remote.as_ref()?;
+pub(crate) fn loss_by_wrong_identity(host: &HostEntry, file: &SecretFile) -> Option<Loss> {
+    let bucket = host.spec.backup.remote.as_ref()?;
     if bucket.encrypt_to.is_empty() || bucket.identity.as_ref() != Some(&file.to) {
         return None;
     }

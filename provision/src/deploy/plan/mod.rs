@@ -28,6 +28,7 @@ pub(crate) use certificates::signing_host;
 pub(crate) use checks::is_known_member;
 pub(crate) use exposure::check_new_cluster;
 pub(crate) use identity::refuse_foreign;
+pub(crate) use settings::foreign_listeners;
 
 use self::certificates::LostCa;
 use super::observe::{Backups, ClusterMember, Host, RecoveryRecord};

@@ -1,12 +1,14 @@
 //! Refuses settings and packages that a host cannot take, or that would undo a change made on the host.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use provision_base::package_manager::PackageManager;
 
 use super::{Intent, Plan};
+use crate::cluster_file::listeners;
 use crate::cluster_file::settings::{Key, show};
-use crate::command::{Hint, rerun, shell_command};
+use crate::command::{CommandError, Hint, rerun, shell_command};
 use crate::config::{self, HttpUrl, Spec};
 use crate::deploy::observe::{Host, SettingChange};
 use crate::paths;
@@ -63,19 +65,37 @@ pub(super) fn check(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
     }
 }
 
-/// A server waits for an address that its host does not have, and the address of another host never comes.
 fn check_listeners(plan: &mut Plan<'_>, host: &Host, hosts: &[Host]) {
-    let listen = &host.spec().listen;
-    for url in [&listen.client, &listen.peer, &listen.metrics].into_iter().flatten() {
-        if let config::Host::Ip(ip) = url.host()
-            && !host.state.addresses.contains(ip)
-            && let Some(owner) = hosts.iter().find(|other| other.state.addresses.contains(ip))
-        {
-            let text = format!("it cannot listen on {url}, which is an address of {}", owner.name());
-            plan.refuse(host, &text);
-            plan.advise(Hint::text("use 0.0.0.0, or set it in that host's table"));
+    let other_owner = |ip: &IpAddr| {
+        let owner = hosts.iter().find(|other| other.state.addresses.contains(ip))?;
+        (!host.state.addresses.contains(ip)).then_some(owner.name())
+    };
+    for (key, refusal) in foreign_listeners(host.spec(), other_owner) {
+        plan.refuse(host, &format!("{}{}", refusal.cause(), host.entry().origins.note(key)));
+        plan.hints.extend_from_slice(refusal.hints());
+    }
+}
+
+/// A refusal for each listener on the address of another host, with its key. A server waits for an address that its host
+/// does not have, and such an address never comes.
+pub(crate) fn foreign_listeners<'a>(
+    spec: &Spec,
+    other_owner: impl Fn(&IpAddr) -> Option<&'a str>,
+) -> Vec<(&'static str, CommandError)> {
+    let lists = [&spec.listen.client, &spec.listen.peer, &spec.listen.metrics];
+    let mut refusals = Vec::new();
+    for (key, urls) in listeners::KEYS.into_iter().zip(lists) {
+        for url in urls {
+            if let config::Host::Ip(ip) = url.host()
+                && let Some(owner) = other_owner(ip)
+            {
+                let cause = format!("it cannot listen on {url}, which is an address of {owner}");
+                let hint = Hint::text("use 0.0.0.0, or set it in that host's table");
+                refusals.push((key, CommandError::refused(cause).hint(hint)));
+            }
         }
     }
+    refusals
 }
 
 fn changes_tls_between_members(host: &Host, intent: &Intent) -> bool {

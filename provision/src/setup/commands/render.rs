@@ -23,6 +23,9 @@ pub(crate) struct RenderArguments {
     /// Print each configured value and the file that sets it
     #[arg(long)]
     pub(crate) show_origin: bool,
+    /// Check this cluster's file without any host, and write the files of each host and those for monitoring
+    #[arg(long, value_name = "FILE")]
+    pub(crate) cluster: Option<PathBuf>,
 }
 
 pub(crate) fn run(
@@ -37,13 +40,7 @@ pub(crate) fn run(
     }
     if arguments.show_origin {
         for (key, Origin { layer, value, .. }) in &configuration.origins {
-            output.step(&StepLine {
-                status: StepStatus::Ok,
-                phase: "config",
-                detail: &format!("{key} = {value}  # {layer}"),
-                elapsed: None,
-                facts: json!({ "key": key, "value": value, "layer": layer }),
-            });
+            show_origin(key, value, layer, output);
         }
     }
     let Some(out) = &arguments.out else {
@@ -77,4 +74,15 @@ pub(crate) fn run(
         source: configuration.source.to_string(),
     });
     Ok(Exit::Done)
+}
+
+/// Prints a value, and the file `layer` that sets it.
+pub(crate) fn show_origin(key: &str, value: &str, layer: &str, output: &Output) {
+    output.step(&StepLine {
+        status: StepStatus::Ok,
+        phase: "config",
+        detail: &format!("{key} = {value}  # {layer}"),
+        elapsed: None,
+        facts: json!({ "key": key, "value": value, "layer": layer }),
+    });
 }

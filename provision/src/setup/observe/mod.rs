@@ -1,7 +1,7 @@
 //! The first step: gathers what a plan depends on, without changing the host.
 
 pub(crate) mod drop_ins;
-pub(super) mod hidden_files;
+pub(crate) mod hidden_files;
 mod listeners;
 mod lowered_quota;
 pub(crate) mod overridden_edits;

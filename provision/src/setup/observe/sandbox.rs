@@ -84,7 +84,7 @@ pub(crate) fn conflicts(spec: &Spec, target: &Target) -> Vec<Conflict> {
 }
 
 /// Whether the sandbox that the units have in common hides `path`.
-pub(super) fn is_hidden(path: &Path) -> bool {
+pub(crate) fn is_hidden(path: &Path) -> bool {
     HIDDEN.iter().any(|dir| path.starts_with(dir))
 }
 

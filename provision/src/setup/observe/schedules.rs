@@ -12,6 +12,7 @@ use crate::host::Entry;
 use crate::host::os_update::window::next_start;
 use crate::invocation::prepare::PreparedTarget;
 use crate::output::Output;
+use crate::paths;
 use crate::setup::plan::{Conflict, ConflictKind};
 use crate::setup::warning::WarningTopic;
 
@@ -37,16 +38,23 @@ pub(super) fn conflicts(prepared: &PreparedTarget) -> Vec<Conflict> {
             || (is_wanted && spec.cluster == Cluster::Unset);
         let is_applied = matches!(prepared.facts.entries.get(&path), Some(Entry::File { content, .. })
             if String::from_utf8_lossy(content).contains(&format!("\nOnCalendar={schedule}\n")));
-        if is_enabled && !is_applied && has_ended(schedule) {
-            let schedule = schedule.to_string();
-            let kind = ConflictKind::NeverFires { section, schedule };
-            conflicts.push(Conflict { path, kind });
+        if is_enabled && !is_applied {
+            conflicts.extend(never_fires(section, schedule).map(|conflict| Conflict { path, ..conflict }));
         }
     }
     conflicts
 }
 
-/// False if that is unknown: a machine that only renders a tree may lack `systemd-analyze`.
-fn has_ended(schedule: &Calendar) -> bool {
-    matches!(next_start(schedule, clock::unix_seconds()), Ok(None))
+/// The conflict, if `on_calendar` in `section` has no time in the future.
+pub(crate) fn never_fires(section: &'static str, schedule: &Calendar) -> Option<Conflict> {
+    let now = clock::unix_seconds();
+    // A machine that only renders files may lack `systemd-analyze`.
+    let has_ended = next_start(schedule, now).map_or_else(|_| !schedule.has_day_from(now), |start| start.is_none());
+    has_ended.then(|| Conflict {
+        path: paths::CONFIG_FILE.to_owned(),
+        kind: ConflictKind::NeverFires {
+            section,
+            schedule: schedule.to_string(),
+        },
+    })
 }

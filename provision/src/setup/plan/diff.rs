@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use similar::{ChangeTag, TextDiff};
 
 /// A value is treated as secret if its name contains one of these words.
-const SECRET_WORDS: [&str; 7] = [
+const SECRET_WORDS: [&str; 8] = [
     "password",
     "passwd",
     "secret",
@@ -14,6 +14,8 @@ const SECRET_WORDS: [&str; 7] = [
     "access_key",
     "api_key",
     "token",
+    // Its value is NAME[:PASSWORD].
+    "discovery_user",
 ];
 /// Names that contain one of `SECRET_WORDS`, but whose values are not secret.
 const NOT_SECRET: [&str; 2] = ["cluster_token", "auth_token"];
@@ -109,9 +111,8 @@ fn redact(line: &str) -> String {
     let has = |words: &[&str]| words.iter().any(|word| lower.contains(word));
     let is_secret = has(&SECRET_WORDS) && !has(&NOT_SECRET);
     // A user name and password in a URL also count as a secret.
-    let has_login = value
-        .split_once("://")
-        .is_some_and(|(_, rest)| rest.split(['/', ' ', '"']).next().is_some_and(|it| it.contains('@')));
+    let mut urls = value.split("://").skip(1);
+    let has_login = urls.any(|rest| rest.split(['/', ' ', '"']).next().is_some_and(|it| it.contains('@')));
     if is_secret || has_login {
         format!("{name}={REDACTED}")
     } else {

@@ -1,6 +1,6 @@
 //! The `[seed]` keys of a cluster file.
 
-use std::io::Read;
+use std::io::{ErrorKind, Read};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
@@ -8,9 +8,9 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::cluster_file::is_key_text;
+use super::HostEntry;
 use crate::command::{CommandError, Hint};
-use crate::config::{Host, SshPublicKey, TimeSpan};
+use crate::config::{Host, SshPublicKey, TimeSpan, is_certificate_name};
 
 const LIFETIME_DEFAULT: TimeSpan = TimeSpan::from_hours(24);
 /// No host boots faster.
@@ -19,6 +19,8 @@ const LIFETIME_MIN: TimeSpan = TimeSpan::from_secs(60);
 const LIFETIME_MAX: TimeSpan = TimeSpan::from_hours(24 * 30);
 /// The size limit of a file of keys, which has less than 1 KiB for each.
 const KEY_FILE_BYTES_MAX: u64 = 64 << 10;
+/// The starts of the key types of OpenSSH.
+const KEY_TYPES: [&str; 3] = ["ssh-", "ecdsa-", "sk-"];
 /// Matches the kernel's and systemd's names of Ethernet interfaces.
 const ANY_INTERFACE: &str = "e*";
 /// The kernel's limit.
@@ -48,17 +50,31 @@ pub(crate) struct RawSettings {
 
 /// The checked settings of one host.
 #[derive(Debug)]
-pub(super) struct SeedSettings {
+pub(crate) struct SeedSettings {
     /// Lines for root's `authorized_keys`.
-    pub(super) ssh_keys: Vec<String>,
-    pub(super) lifetime: TimeSpan,
+    pub(crate) ssh_keys: Vec<String>,
+    /// The files of keys that this machine lacks. A file beside the cluster's file must exist, and is never listed.
+    pub(crate) missing_files: Vec<PathBuf>,
+    pub(crate) lifetime: TimeSpan,
     /// cloud-init's network-config, version 2; absent for DHCP.
-    pub(super) network_config: Option<Value>,
+    pub(crate) network_config: Option<Value>,
 }
 
 impl SeedSettings {
-    /// Checks the settings of the host at `address`. Paths are relative to `base`.
-    pub(super) fn parse(table: &toml::Table, address: &Host, base: &Path) -> Result<Self, CommandError> {
+    /// Checks the settings of `host`. Paths are relative to `base`.
+    pub(crate) fn of(host: &HostEntry, base: &Path) -> Result<Self, CommandError> {
+        let name = host.name.as_str();
+        let context = format!("the seed of {name}");
+        if !is_certificate_name(name) || name.starts_with('*') {
+            let why = "the name becomes the host name, so use only letters, digits, dashes and dots";
+            let error = CommandError::bad_configuration(why).context(context);
+            return Err(host.origins.locate_at(&["name"], error));
+        }
+        Self::parse(&host.seed, &host.address, base)
+            .map_err(|error| host.origins.locate(&["seed"], error.context(context)))
+    }
+
+    fn parse(table: &toml::Table, address: &Host, base: &Path) -> Result<Self, CommandError> {
         let raw: RawSettings = table.clone().try_into().map_err(|error: toml::de::Error| {
             let text = error.to_string();
             if text.contains("PRIVATE KEY") {
@@ -72,12 +88,19 @@ impl SeedSettings {
                 "lifetime must be between {LIFETIME_MIN} and {LIFETIME_MAX}"
             )));
         }
-        let mut ssh_keys = Vec::new();
+        let (mut ssh_keys, mut missing_files) = (Vec::new(), Vec::new());
         for (index, entry) in raw.ssh_keys.iter().enumerate() {
-            ssh_keys.extend(public_keys(entry, index + 1, base)?);
+            let path = key_file(entry, base);
+            let is_of_machine = !is_key_text(entry) && entry.starts_with(['~', '/']);
+            if is_of_machine && path.metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+                missing_files.push(path);
+            } else {
+                ssh_keys.extend(public_keys(entry, index + 1, base)?);
+            }
         }
         Ok(SeedSettings {
             ssh_keys,
+            missing_files,
             lifetime,
             network_config: network_config(&raw, address)?,
         })
@@ -89,15 +112,26 @@ fn private_key_error(what: &str) -> CommandError {
         .hint(Hint::text("use the public key, whose file name ends in .pub"))
 }
 
+/// Whether an entry of `ssh_keys` is a key itself, and not the path of a file.
+pub(super) fn is_key_text(entry: &str) -> bool {
+    entry.contains('\n')
+        || entry.contains("PRIVATE KEY")
+        || (entry.contains(' ') && KEY_TYPES.iter().any(|start| entry.starts_with(start)))
+}
+
+fn key_file(entry: &str, base: &Path) -> PathBuf {
+    match (entry.strip_prefix("~/"), std::env::home_dir()) {
+        (Some(rest), Some(home)) => home.join(rest),
+        _ => base.join(entry),
+    }
+}
+
 /// The keys in entry `number` of `ssh_keys`: a key, or a file of keys. Errors never quote a key.
 fn public_keys(entry: &str, number: usize, base: &Path) -> Result<Vec<String>, CommandError> {
     let (what, text) = if is_key_text(entry) {
         (format!("entry {number} of ssh_keys"), entry.to_owned())
     } else {
-        let path = match (entry.strip_prefix("~/"), std::env::var_os("HOME")) {
-            (Some(rest), Some(home)) => PathBuf::from(home).join(rest),
-            _ => base.join(entry),
-        };
+        let path = key_file(entry, base);
         let mut text = String::new();
         std::fs::File::open(&path)
             .and_then(|file| file.take(KEY_FILE_BYTES_MAX + 1).read_to_string(&mut text))
