@@ -5,6 +5,7 @@
 use std::io::{Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
 use std::time::Duration;
 
 use provision_base::subprocess::Subprocess;
@@ -18,7 +19,7 @@ use crate::deploy::requests::READ_ONLY_HANDLERS;
 use crate::exit_code::Exit;
 use crate::host::{HostError, file_error};
 use crate::output::Output;
-use crate::paths::READ_ONLY_SOCKET;
+use crate::paths::{READ_ONLY_SOCKET, TEXTFILE_DIR};
 use crate::remote::read_only::{Query, RELAY_FLAG};
 use crate::remote::request::{Envelope, Failure, Settings};
 use crate::remote::{MARKER, PROBE, Reply};
@@ -91,6 +92,7 @@ fn answer(query: &[u8]) -> Result<Value, CommandError> {
         }
         Query::File(path) => Ok(json!(publish::file(&path)?)),
         Query::ImageLayers => Ok(json!(publish::image_layers()?)),
+        Query::HasNodeExporter => Ok(json!(Path::new(TEXTFILE_DIR).is_dir())),
         Query::Request {
             release,
             name,

@@ -68,6 +68,16 @@ impl Origins {
         }
     }
 
+    /// What follows a `message` about settings: where the keys are set that it names. It is empty if there is only one file.
+    pub(crate) fn notes_for(&self, message: &str) -> String {
+        let named = if self.has_parents {
+            self.named_in(message, "")
+        } else {
+            Vec::new()
+        };
+        named.into_iter().map(note_on_key).collect()
+    }
+
     /// An issue in the line of `key`.
     pub(super) fn issue(&self, key: &str, message: String) -> ConfigIssue {
         issue_at(self.get(key), message)
@@ -92,8 +102,8 @@ impl Origins {
         let elsewhere = named
             .iter()
             .filter(|(_, other)| location.is_some_and(|location| location.file != other.file));
-        let notes = Vec::from_iter(elsewhere.map(|(key, other)| format!(" ({key} is in {other})")));
-        issue_at(location, format!("{}{}", found.message, notes.concat()))
+        let notes = String::from_iter(elsewhere.copied().map(note_on_key));
+        issue_at(location, format!("{}{notes}", found.message))
     }
 
     /// Begins `error` with the location of the first key that it names in one of `tables`. `""` stands for whole keys.
@@ -140,6 +150,10 @@ impl fmt::Display for Location {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}:{}", self.file.display(), self.line)
     }
+}
+
+fn note_on_key((key, location): (&str, &Location)) -> String {
+    format!(" ({key} is in {location})")
 }
 
 fn issue_at(location: Option<&Location>, message: String) -> ConfigIssue {

@@ -110,6 +110,9 @@ fn plan_names_the_file_of_the_value_that_a_host_gets() {
         assert_eq!(host.spec.quota.to_string(), quota);
         assert!(host.origins.note("storage.quota").ends_with(name), "{}", host.name);
         assert_eq!(host.origins.note("log.level"), "");
+        let notes = host.origins.notes_for("lower storage.quota.");
+        assert!(notes.contains(&name.replace(')', ":")), "{notes}");
+        assert_eq!(host.origins.notes_for("set storage.quota_guard"), "");
     }
 
     let alone = read(&[("c.toml", parent)]).expect("valid");

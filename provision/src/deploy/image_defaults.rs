@@ -10,7 +10,7 @@ use crate::cluster_file::HostEntry;
 use crate::cluster_file::settings::Settings;
 use crate::command::CommandError;
 use crate::config::clients;
-use crate::paths::IMAGE_LAYERS;
+use crate::paths::{IMAGE_LAYERS, TEXTFILE_DIR};
 use crate::remote::Remote;
 
 /// Reads the defaults, and adds them to the entries of the file and of the connections.
@@ -48,6 +48,10 @@ fn read(remote: &Remote) -> Result<Settings, CommandError> {
     files.sort_unstable();
 
     let mut defaults = Settings::default();
+    // A host with that package exports its metrics, as one from an image does.
+    if remote.has_node_exporter()? {
+        defaults.set("alerts.textfile_dir", TEXTFILE_DIR);
+    }
     for (path, text) in files {
         let table = text.parse().map_err(|error: toml::de::Error| {
             invalid(remote.name(), &format!("{path} is not TOML: {}", error.message()))
@@ -65,7 +69,10 @@ pub(super) fn complete(entry: &HostEntry, defaults: &Settings, has_clients: bool
     }
 
     let contradiction = |why: &str| {
-        let text = format!("the file does not fit the settings of its image, in {IMAGE_LAYERS}: {why}");
+        let text = format!(
+            "the file does not fit the settings of its image, in {IMAGE_LAYERS}: {why}{}",
+            entry.origins.notes_for(why)
+        );
         invalid(entry.name.as_str(), &text)
     };
     let spec = settings.spec().map_err(|issues| contradiction(&issues[0].message))?;

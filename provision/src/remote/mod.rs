@@ -39,7 +39,7 @@ use crate::exit_code::Exit;
 use crate::host::records::deployed;
 use crate::host::records::state::Sha256Hex;
 use crate::host::records::state_file;
-use crate::paths::IMAGE_LAYERS;
+use crate::paths::{IMAGE_LAYERS, TEXTFILE_DIR};
 
 /// The time limit for a script that does little work, or installs the package.
 pub(crate) const SHORT_LIMIT: Duration = Duration::from_secs(20 * 60);
@@ -309,6 +309,13 @@ impl Remote {
         let fields = Vec::from_iter(printed.split('\0'));
         let files = fields.chunks_exact(2);
         Ok(files.map(|file| (file[0].to_owned(), file[1].to_owned())).collect())
+    }
+
+    pub(crate) fn has_node_exporter(&self) -> Result<bool, CommandError> {
+        if self.is_read_only() {
+            return self.ask(&Query::HasNodeExporter);
+        }
+        Ok(!self.run(&Script::FindDir(TEXTFILE_DIR))?.is_empty())
     }
 
     /// Reads one of the records that `deploy` keeps on a host.

@@ -30,6 +30,8 @@ pub(crate) enum Query {
     File(String),
     /// The paths and the texts of the image's settings.
     ImageLayers,
+    /// Whether the directory of Debian's node exporter exists.
+    HasNodeExporter,
     Request {
         release: String,
         name: String,

@@ -74,6 +74,17 @@ fn try_update(context: &Context<'_>) -> Result<(), CommandError> {
         .output
         .log(StepStatus::Ok, PHASE, &text, json!({ "files": saved.to_write }));
 
+    let lacking = context.file.hosts.iter().filter(|host| host_target(host).is_none());
+    let lacking = Vec::from_iter(lacking.map(|host| host.name.as_str()));
+    if !lacking.is_empty() {
+        let text = format!(
+            "the alerts about backups and certificates have no data from {}. Install prometheus-node-exporter there, or \
+             set alerts.textfile_dir for another node exporter, and deploy again",
+            lacking.join(", ")
+        );
+        context.warn(PHASE, &text);
+    }
+
     let tls_dir = dir.join("tls");
     if needs_tls(&context.file.hosts) && !tls_dir.exists() {
         let (file, out) = (context.file_argument(), tls_dir.display());

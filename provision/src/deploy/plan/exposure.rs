@@ -40,7 +40,10 @@ fn refuse_unchosen(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
         exposure::check(&wanted(host.entry(), &intent.clients), existing.as_ref())
     };
 
-    if let Err(refusal) = hosts.iter().try_for_each(check) {
+    if let Err(refusal) = hosts
+        .iter()
+        .try_for_each(|host| check(host).map_err(|refusal| locate(host.entry(), refusal)))
+    {
         plan.refuse_cluster(&refusal.cause().to_string());
         plan.hints.extend_from_slice(refusal.hints());
     }

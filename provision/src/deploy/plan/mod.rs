@@ -301,7 +301,8 @@ impl<'a> Plan<'a> {
     }
 
     fn refuse(&mut self, host: &Host, problem: &str) {
-        self.refusals.push(format!("{}: {problem}", host.name()));
+        let sources = host.entry().origins.notes_for(problem);
+        self.refusals.push(format!("{}: {problem}{sources}", host.name()));
     }
 
     /// Refuses because of a problem that is not one host's.

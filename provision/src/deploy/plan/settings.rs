@@ -118,11 +118,7 @@ fn check_drift(plan: &mut Plan<'_>, host: &Host) {
 
     for SettingChange { key, old, new, set_in } in &host.changes {
         if let Some(source) = set_in {
-            let file = host.entry().origins.note(key);
-            plan.refuse(
-                host,
-                &format!("{key} is {old} in {source}, but would become {new}{file}"),
-            );
+            plan.refuse(host, &format!("{key} is {old} in {source}, but would become {new}"));
             plan.advise(advice.clone());
         }
     }
