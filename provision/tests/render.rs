@@ -116,7 +116,7 @@ fn nothing_depends_on_a_secret() {
     });
     let differing = Vec::from_iter(first.keys().filter(|name| first[*name] != second[*name]));
     assert!(differing.is_empty(), "{differing:?}");
-    assert!(first["a/etc/holdfast/provision.toml"].contains("@proxy:3128"));
+    assert!(first["a/etc/holdfast/provision.toml"].contains("http://proxy:3128"));
 }
 
 #[test]

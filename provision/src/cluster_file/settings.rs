@@ -10,6 +10,9 @@ use crate::host::records::deployed::HEADER;
 use crate::host::records::state::Sha256Hex;
 use crate::setup::plan::shown_value;
 
+/// Takes the place of a text that may be secret.
+pub(crate) const HIDDEN: &str = "(not shown)";
+
 /// The path of a key, such as `["storage", "quota"]`. A part may contain dots.
 pub(crate) type Key = Vec<String>;
 
@@ -57,6 +60,24 @@ impl Settings {
             insert(&mut root, key, value);
         }
         root
+    }
+
+    /// Hides the secret flags, and the logins in URLs. The settings stay valid. All other keys name the file of their
+    /// secret, and do not contain it.
+    pub(crate) fn without_secrets(mut self) -> Settings {
+        for (key, value) in &mut self.0 {
+            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            let is_flag = key[0] == "server";
+            if is_flag && shown_value(&key.join("."), &text) != text {
+                *value = HIDDEN.into();
+            } else if let Value::String(url) = value
+                && let Some((scheme, rest)) = text.split_once("://")
+                && let Some((_login, address)) = rest.rsplit_once('@')
+            {
+                *url = format!("{scheme}://{address}");
+            }
+        }
+        self
     }
 
     /// Validates the settings.

@@ -24,7 +24,7 @@ const PHASE: &str = "unchecked";
 pub(super) fn hide_secrets(file: &mut ClusterFile) -> Vec<String> {
     let mut hidden = Vec::new();
     for host in &mut file.hosts {
-        let settings = publish::without_secrets(host.settings.clone());
+        let settings = host.settings.clone().without_secrets();
         let secrets = host
             .settings
             .0

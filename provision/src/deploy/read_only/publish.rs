@@ -1,19 +1,13 @@
 //! What the read-only login may read of a host's files.
 
-use toml::Value;
-
 use crate::cluster_file::history;
-use crate::cluster_file::settings::{Settings, is_from_deploy};
+use crate::cluster_file::settings::{HIDDEN, Settings, is_from_deploy};
 use crate::command::CommandError;
 use crate::config::{APPLIED_HEADER, BAKED_LAYER_HEADER};
 use crate::deploy::observe::RecoveryRecord;
 use crate::deploy::requests::config_files;
 use crate::host::file_error;
 use crate::paths;
-use crate::setup::plan::shown_value;
-
-/// Takes the place of a secret, and of a file that is not TOML.
-const HIDDEN: &str = "(not shown)";
 
 /// The text of the file at `path`, if that exists.
 pub(crate) fn file(path: &str) -> Result<Option<String>, CommandError> {
@@ -41,7 +35,7 @@ pub(crate) fn configuration(text: &str) -> String {
     let Ok(table) = text.parse() else {
         return HIDDEN.to_owned();
     };
-    let settings = without_secrets(Settings::from_table(table));
+    let settings = Settings::from_table(table).without_secrets();
     if is_from_deploy(text) {
         return settings.to_config();
     }
@@ -49,23 +43,6 @@ pub(crate) fn configuration(text: &str) -> String {
     let headers = [APPLIED_HEADER, BAKED_LAYER_HEADER];
     let header = headers.into_iter().find(|header| text.starts_with(header));
     format!("{}\n{}", header.unwrap_or_default(), settings.to_table())
-}
-
-/// The settings stay valid. All other keys name the file of their secret, and do not contain it.
-pub(super) fn without_secrets(mut settings: Settings) -> Settings {
-    for (key, value) in &mut settings.0 {
-        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        let is_flag = key[0] == "server";
-        if is_flag && shown_value(&key.join("."), &text) != text {
-            *value = HIDDEN.into();
-        } else if let Value::String(url) = value
-            && let Some((scheme, rest)) = text.split_once("://")
-            && let Some((_login, address)) = rest.rsplit_once('@')
-        {
-            *url = format!("{scheme}://{address}");
-        }
-    }
-    settings
 }
 
 #[cfg(test)]

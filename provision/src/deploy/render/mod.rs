@@ -11,17 +11,12 @@
 
 pub(super) mod review;
 
-use toml::Value;
-use url::Url;
-
 use super::generated::Files;
 use super::monitoring;
-use crate::cluster_file::settings::Key;
-use crate::cluster_file::{ClusterFile, HostEntry};
+use crate::cluster_file::ClusterFile;
 use crate::command::CommandError;
 use crate::config::{Layer, flatten_layers};
 use crate::desired::desired;
-use crate::setup::plan::shown_value;
 
 const KEYS_FILE: &str = "cluster.txt";
 const KEYS_HEADER: &str = "# The keys of the cluster's file and its parents. Written by provision render.";
@@ -29,7 +24,8 @@ const KEYS_HEADER: &str = "# The keys of the cluster's file and its parents. Wri
 pub(super) fn files(file: &ClusterFile) -> Result<Files, CommandError> {
     let mut files = Files::new();
     for host in &file.hosts {
-        let host = without_secrets(host)?;
+        // No template and no checksum gets a secret.
+        let host = host.with_settings(host.settings.clone().without_secrets())?;
         let layer = Layer {
             name: String::new(),
             text: host.config_text(),
@@ -48,28 +44,4 @@ pub(super) fn files(file: &ClusterFile) -> Result<Files, CommandError> {
         format!("{KEYS_HEADER}\n{}", String::from_iter(lines)),
     );
     Ok(files)
-}
-
-/// Replaces the secrets before anything is rendered, so that no template and no checksum gets them.
-fn without_secrets(host: &HostEntry) -> Result<HostEntry, CommandError> {
-    let mut settings = host.settings.clone();
-    for (key, value) in &mut settings.0 {
-        if let Value::String(text) = value {
-            *text = public_text(key, text);
-        }
-    }
-    Ok(host.with_settings(settings)?)
-}
-
-fn public_text(key: &Key, text: &str) -> String {
-    if key[0] == "server" {
-        return shown_value(&key.join("."), text);
-    }
-
-    // Such a value must remain a URL.
-    let has_login = |url: &Url| !url.username().is_empty() || url.password().is_some();
-    match Url::parse(text).ok().filter(has_login) {
-        Some(url) => format!("{}://not-shown@{}", url.scheme(), &url[url::Position::BeforeHost..]),
-        None => text.to_owned(),
-    }
 }
