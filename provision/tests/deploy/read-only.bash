@@ -5,7 +5,7 @@ CANARY=canary-4711
 
 # read_only CODE WORDS COMMAND-LINE: like operate, in that user's home directory.
 read_only() {
-    operate "$1" "$2" "cd /home/admin && setpriv --reuid=admin --regid=users --clear-groups env HOME=/home/admin sh -c $(printf %q "$3")"
+    operate "$1" "$2" "runuser --login admin --command '$3'"
 }
 
 # propose [SED-ARGUMENT...]: gives that user the operator's file, with an edit.
@@ -35,7 +35,7 @@ request_query() {
 deployment_creates_the_read_only_login() {
     local home=$WORK/operator/home/admin
     on operator install -d -o admin -m 0700 /home/admin/.ssh
-    read_only 0 "" "ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519"
+    read_only 0 "" 'ssh-keygen -q -t ed25519 -N "" -f .ssh/id_ed25519'
     install -m 0644 "$HOME_DIR/.ssh/known_hosts" "$home/.ssh"
 
     make_bucket
@@ -108,7 +108,7 @@ read_only_login_changes_nothing_and_reads_no_secret() {
     read_only 8 "serves only" "ssh $login id -u"
     read_only 255 "" "ssh -o ExitOnForwardFailure=yes -W 127.0.0.1:2381 $login </dev/null"
     read_only 3 "" "provision deploy cluster.toml --read-only"
-    for name in Change Sign CreateBackup ListBucket Check; do
+    for name in Change Sign CreateBackup ListBucket Check ExportAuthority ExportSecret; do
         query "cannot send the request $name" "$(request_query "$name")"
     done
     for name in /root/secret /etc/holdfast/holdfast.env /etc/holdfast/pki/ca.key /etc/credstore/s3; do
@@ -119,7 +119,8 @@ read_only_login_changes_nothing_and_reads_no_secret() {
     query '"Ok"' '{"File":"/var/lib/provision/deployments.json"}'
     query observation '{"Status":{"is_json":true}}'
     query '"Ok"' '{"Status":{"is_json":false}}'
-    for name in Inspect Plan; do
+    query '"result":{"Ok"' "$(request_query PreviewChecks "profile = 'prod'" '{"settings_only":false,"quota":"Raised"}')"
+    for name in Inspect Plan FindDrift; do
         query '"result":{"Ok"' "$(request_query "$name")"
         query '"result":{"Ok"' "$(request_query "$name" "tls.dir = '/root'\\nserver.flags.client-crl-file = '/root/secret'")"
         [[ $OUTPUT != *'/root'* ]] || fail "the host has used a path of the query: $OUTPUT"
@@ -137,8 +138,7 @@ read_only_login_survives_a_reboot_and_can_be_revoked() {
     on db-2 systemctl reboot || true
     wait_for_reboot db-2
     propose
-    wait_for "In sync" operator setpriv --reuid=admin --regid=users --clear-groups env -C /home/admin HOME=/home/admin \
-        provision deploy cluster.toml --plan --read-only
+    wait_for "In sync" operator runuser --login admin --command "provision deploy cluster.toml --plan --read-only --strict"
 
     edit '/^read_only_keys/d'
     operate 0 "" "provision deploy cluster.toml --allow undo:2"
