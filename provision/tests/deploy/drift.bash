@@ -75,17 +75,16 @@ plan_refuses_what_the_deployment_refuses() {
 
 plan_refuses_a_version_that_was_rolled_back() {
     local hash
-    cp "$HOLDFAST" "$WORK/holdfast"
-    echo >>"$WORK/holdfast"
-    hash=$(sha256sum <"$WORK/holdfast")
-    make_packages "$PROVISION" "$WORK/holdfast" "$WORK/next"
-    mv "$WORK"/next/holdfast_*.deb "$HOME_DIR/next.deb"
     cp "$HOME_DIR"/{cluster,good}.toml
-    edit 's/^packages = .*/packages = ["next.deb"]/'
+    dpkg-deb --raw-extract "$HOME_DIR"/holdfast_*.deb "$WORK/next"
+    mv "$WORK/next/usr/bin/holdfast" "$WORK/next-server"
+    echo >>"$WORK/next-server"
+    use_package next
+    hash=$(sha256sum <"$WORK/next-server")
     expect 0 OK db-1 holdfast put "/provision/upgrade/failed/${hash%% *}" '{}'
     operate 8 "--again" "$PLAN"
+    operate 4 "restart with version" "$PLAN --again"
     cp "$HOME_DIR"/{good,cluster}.toml
-    rm -r "$WORK"/{holdfast,next} "$HOME_DIR/next.deb"
 }
 
 quota_in_force_blocks_neither_a_change_nor_a_repair() {
@@ -94,11 +93,12 @@ quota_in_force_blocks_neither_a_change_nor_a_repair() {
     edit "s/^skip = \[/&$skips/"
     operate 0 "is healthy" "provision deploy cluster.toml"
 
-    edit "s/$skips//"
+    # The former list would undo the last deployment.
+    edit "s/$skips/{ name = \"sys.virt\", reason = \"container\" }, /"
     set_key 'log.level = "warn"'
     reinstall db-3
     operate 4 "db-3: join as a learner" "$PLAN"
-    operate 0 "is healthy" "provision deploy cluster.toml --allow undo:2"
+    operate 0 "is healthy" "provision deploy cluster.toml"
 }
 
 strict_plan_names_each_drift_and_its_remedy() {
