@@ -480,7 +480,14 @@ fn documented_configurations_are_accepted() {
                 // `image_descriptions` or provision/tests/bake_and_boot/bake-own-image checks it.
                 continue;
             }
-            if block.text.contains("[[hosts]]") {
+            if let Some(parent) = page.blocks.iter().find(|it| it.text.starts_with("# common.toml")) {
+                fs::write(root.path().join("common.toml"), &parent.text).expect("written");
+            }
+            if block.text.starts_with("# common.toml") {
+                // The files that inherit from it check it.
+                continue;
+            }
+            if block.text.contains("[[hosts]]") || block.text.contains("\nhosts = [") {
                 // The name is checked after the file, and before any host is contacted.
                 let file = root.path().join("cluster.toml");
                 fs::write(&file, &block.text).expect("written");
@@ -650,7 +657,7 @@ impl SpanKind<'_> {
 /// Whether the checkout contains this path, either relative to its root or as the end of a longer path. Build output is
 /// not checked. Files that are installed on a host are in `templates` or are generated.
 fn has_path(span: &str) -> bool {
-    let made = ["provision.toml", "cluster.toml", "CHANGELOG.md"];
+    let made = ["provision.toml", "cluster.toml", "common.toml", "CHANGELOG.md"];
     span.starts_with("target/")
         || made.contains(&span)
         || tree().iter().any(|path| path.ends_with(span.trim_end_matches('/')))

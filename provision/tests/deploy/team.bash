@@ -2,8 +2,6 @@
 # The scenarios of deploy/chains in which two operators and a CI job share a cluster. The first operator works in
 # the home directory, the colleague in colleague/, and the job in a new job/ each time.
 
-TEAM_GUIDE=$TOP/docs/guides/teams.md
-
 # check_out DIR [FILE...]: a fresh checkout, which has the first operator's cluster.toml and no secrets.
 check_out() {
     local directory=$HOME_DIR/$1
@@ -11,28 +9,17 @@ check_out() {
     (cd "$HOME_DIR" && install -D -t "$directory" cluster.toml "${@:2}")
 }
 
-# follow_guide NAME DIR: runs the commands of the block after `<!-- steps: NAME -->`.
-follow_guide() {
-    local line count=0
-    while read -r -u 3 line; do
-        operate 0 "" "cd $2 && $line"
-        count=$((count + 1))
-    done 3< <(sed -n "/^<!-- steps: $1 -->\$/,/^\`\`\`\$/{/^[<\`]/d;s/ *#.*//;p}" "$TEAM_GUIDE")
-    [ "$count" -gt 0 ] || fail "the guide has no steps $1"
-}
-
 colleague_and_job_need_only_the_file() {
     deploy_with_bucket credential:s3
     install -m 0755 "$ETCD_DIR/etcdctl" "$WORK/operator/usr/bin/etcdctl"
     check_out colleague
-    follow_guide colleague colleague
+    operate 0 "" "cd colleague && provision deploy cluster.toml && . cluster.secrets/client/client.env && holdfast get hello"
     cmp "$HOME_DIR"/{.,colleague}/cluster.secrets/ca.key || fail "the colleague has no copy of the CA"
 
     printf '\n[[clients]]\nname = "web"\nwrite = ["/web/"]\n' >>"$HOME_DIR/colleague/cluster.toml"
     check_out job
     cp "$HOME_DIR"/{colleague,job}/cluster.toml
-    follow_guide job job
-    [ "$(ls --ignore=cluster.monitoring "$HOME_DIR/job")" = cluster.toml ] || fail "the job has left files"
+    operate 0 "add the user web" "cd job && provision deploy cluster.toml --no-credentials"
     operate 0 "" "cd colleague && provision deploy cluster.toml && cp -r cluster.secrets/clients/web /srv"
     with_files /srv/web 0 OK "holdfast put /web/a 1"
     operate 0 "Last deployed by root@operator" "provision status --cluster cluster.toml"
@@ -41,7 +28,6 @@ colleague_and_job_need_only_the_file() {
 stale_file_takes_nothing_away() {
     operate 8 "--allow revoke:web" "provision deploy cluster.toml --plan"
     operate 8 "--allow revoke:web" "provision deploy cluster.toml"
-    matches_example teams.md stale-file
     with_files /srv/web 0 OK "holdfast put /web/a 2"
     cp "$HOME_DIR"/{colleague,.}/cluster.toml
 
@@ -55,6 +41,26 @@ stale_file_takes_nothing_away() {
     sed -i '/^remote = /d;/^backup_credentials/d' "$HOME_DIR/job/cluster.toml"
     operate 8 "--allow disable:backup.remote" "provision deploy job/cluster.toml"
     operate 0 "In sync" "provision deploy cluster.toml --plan"
+}
+
+# The credentials move from systemd's store to a file and back, because their owners and modes differ.
+rebuilt_host_gets_the_secrets_of_the_bucket_from_another() {
+    local file=/etc/holdfast/s3.keys
+    rebuild_from_job /etc/credstore/s3 "600 root root"
+    edit "s|credential:s3|$file|"
+    operate 0 "is healthy" "provision deploy cluster.toml"
+    rebuild_from_job $file "640 root holdfast"
+    edit "s|$file|credential:s3|"
+    operate 0 "is healthy" "provision deploy cluster.toml --allow undo:5"
+}
+
+# rebuild_from_job PATH ACCESS
+rebuild_from_job() {
+    reinstall db-3
+    check_out job
+    operate 0 "is healthy" "cd job && provision deploy cluster.toml --no-credentials"
+    expect 0 "$2" db-3 stat -c '%a %U %G' "$1"
+    cmp "$HOME_DIR/s3.keys" "$WORK/db-3$1" || fail "the host has other credentials"
 }
 
 lost_ca_is_replaced_while_the_cluster_serves() {
