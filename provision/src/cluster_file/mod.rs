@@ -393,7 +393,10 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
         settings.set("node.name", name.as_str());
         settings.set("cluster.mode", "static");
         settings.set("cluster.members", members.clone());
-        let origins = origins.of_host(hosts.len());
+        let mut origins = origins.of_host(hosts.len());
+        for source in ["listen.advertise_peer", "hosts"] {
+            origins.derive("cluster.members".to_owned(), source);
+        }
         let spec = spec_without_image(&settings).map_err(|(validated, issues)| {
             let for_host = |found: ConfigIssue| {
                 let located = origins.relocate(&validated, found);

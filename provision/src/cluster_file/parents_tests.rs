@@ -156,6 +156,11 @@ fn errors_name_the_file_and_line_of_their_value() {
             "",
             "common.toml:1: a: backup.remote.bucket is missing",
         ),
+        (
+            "listen.advertise_peer = ['https://10.0.0.1:2380']",
+            "",
+            "common.toml:1: a: cluster.members has",
+        ),
         ("like = 1", "", "common.toml:1: "),
         (
             "\nlike = 'none.toml'",
