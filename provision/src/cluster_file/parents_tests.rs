@@ -38,17 +38,18 @@ const LINES: [(&str, &str); 14] = [
 ];
 
 /// Writes the files below `top`, and reads the first. An error lacks the name of `top`.
-fn read_in(top: &Path, files: &[(&str, &str)]) -> Result<ClusterFile, String> {
+fn read_in(top: &Path, files: &[(&str, &str)]) -> Result<ClusterFile, CommandError> {
     for (name, text) in files {
         let path = top.join(name);
         fs::create_dir_all(path.parent().expect("a directory")).expect("created");
         fs::write(path, text).expect("written");
     }
     let prefix = format!("{}/", top.display());
-    ClusterFile::read(&top.join(files[0].0)).map_err(|error| error.to_string().replace(&prefix, ""))
+    ClusterFile::read(&top.join(files[0].0))
+        .map_err(|error| CommandError::failed(error.to_string().replace(&prefix, "")))
 }
 
-fn read(files: &[(&str, &str)]) -> Result<ClusterFile, String> {
+fn read(files: &[(&str, &str)]) -> Result<ClusterFile, CommandError> {
     read_in(tempfile::tempdir().expect("a directory").path(), files)
 }
 
@@ -179,7 +180,9 @@ fn errors_name_the_file_and_line_of_their_value() {
         ),
     ] {
         let child = format!("like = '../common.toml'\n{HOSTS}\n{child}");
-        let error = read(&[("env/c.toml", &child), ("common.toml", parent)]).expect_err(expected);
+        let error = read(&[("env/c.toml", &child), ("common.toml", parent)])
+            .expect_err(expected)
+            .to_string();
         assert!(error.contains(expected), "{expected}\n{error}");
     }
 }
@@ -193,7 +196,7 @@ fn chain_of_parents_has_a_bound() {
     };
     assert_eq!(chain(4).expect("valid").sources.len(), 5);
     assert_eq!(
-        chain(5).expect_err("too long"),
+        chain(5).expect_err("too long").to_string(),
         "4:1: like forms a chain of more than 4 parents"
     );
 }
@@ -224,6 +227,6 @@ fn file_can_override_one_key_of_the_bucket_of_an_image() {
     assert_eq!(host.spec.backup.remote, None);
     assert!(!host.config_text().contains("unknown"));
 
-    let error = with_prefix("a b").expect_err("no prefix");
+    let error = with_prefix("a b").expect_err("no prefix").to_string();
     assert!(error.starts_with("c.toml:1: a: backup.remote.prefix"), "{error}");
 }
