@@ -354,6 +354,18 @@ mod tests {
     }
 
     #[test]
+    fn record_has_every_destination_and_no_password() {
+        for (name, ssh) in [("a", "ssh://admin@a.test:2222"), ("private-1", "a.test")] {
+            let host = format!("name = '{name}', address = 'a.test', ssh = '{ssh}'");
+            let text = format!("hosts = [{{ {host}, server.flags.discovery-password = 'hunter2' }}]");
+            let deployed = ClusterFile::parse(Path::new("c.toml"), &text).expect("valid");
+            let history = History::default().with(&deployed, "ann", 0);
+            assert_eq!(history.destination(&deployed.hosts[0].name).as_deref(), Some(ssh));
+            assert!(!format!("{history:?}").contains("hunter2"));
+        }
+    }
+
+    #[test]
     fn earlier_and_edited_earlier_files_name_what_they_undo() {
         let bob = r#"this file undoes what was deployed by bob at 1970-01-01T00:01:00Z: clients.web.write: ["/web/"] -> not set"#;
         let job =

@@ -399,7 +399,7 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
         }
         let spec = spec_without_image(&settings).map_err(|(validated, issues)| {
             let for_host = |found: ConfigIssue| {
-                let located = origins.relocate(&validated, found);
+                let located = origins.relocate(&validated, &found);
                 ConfigIssue {
                     message: format!("{name}: {}", located.message),
                     ..located
@@ -514,9 +514,11 @@ fn entries(file: &Table) -> BTreeMap<String, String> {
     }
     let settings = Settings::from_table(file).0;
 
-    // An application's table has no secrets, even if its name suggests one.
+    // An application's table and a destination have no secrets, and the name of a host does not make one.
     let show = |key: &Key, value: &Value| match key[0].as_str() {
         "clients" => value.to_string(),
+        "hosts" if key[2] == "ssh" => value.to_string(),
+        "hosts" => settings::show(&key[2..].to_vec(), Some(value)),
         _ => settings::show(key, Some(value)),
     };
     settings

@@ -84,7 +84,7 @@ impl Origins {
     }
 
     /// Moves an issue that the validation of `settings` has found to the line of its value.
-    pub(super) fn relocate(&self, settings: &Settings, found: ConfigIssue) -> ConfigIssue {
+    pub(super) fn relocate(&self, settings: &Settings, found: &ConfigIssue) -> ConfigIssue {
         let lines = key_lines(&settings.to_table().to_string());
         let above = lines.iter().filter(|(_, line)| Some(**line) <= found.line);
         let key = above.max_by_key(|(key, line)| (**line, key.len())).map(|(key, _)| key);
