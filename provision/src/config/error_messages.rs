@@ -12,7 +12,11 @@ pub(super) fn explain_error(message: &str, line: &str, more_keys: &[&str]) -> St
     // The message reaches journals, and the read-only login.
     let (key, value) = line.split_once(['=', ':']).unwrap_or((line, ""));
     let has_login = value.contains("://") && value.contains('@') && !value.contains("ssh://");
-    if line.contains("password") || line.contains("PRIVATE KEY") || has_login {
+    if has_login
+        || ["password", "discovery-user", "PRIVATE KEY"]
+            .iter()
+            .any(|word| line.contains(word))
+    {
         let key = key.split_whitespace().next().unwrap_or_default();
         return format!(
             "this line, which begins with {key}, is not valid; it is not shown, because it may have a secret"

@@ -267,6 +267,7 @@ mod tests {
     fn errors_quote_no_secret() {
         for text in [
             "server.flags.discovery-password = hunter2",
+            "server.flags.discovery-user = me:hunter2",
             "[server.flags]\ndiscovery-password: hunter2",
             "server.flags = { discovery-password = hunter2 }",
             "backup.remote.proxy = http://me:hunter2@proxy",
