@@ -212,12 +212,9 @@ impl History {
             return Vec::new();
         };
         let mut undone: BTreeMap<usize, Vec<(&str, String)>> = BTreeMap::new();
-        for key in BTreeSet::from_iter(last.entries.keys().chain(file.entries.keys())) {
-            let (present, wanted) = (last.entries.get(key), file.entries.get(key));
-            let earlier = self.deployments.iter().rposition(|it| it.entries.get(key) == wanted);
-            if let Some(earlier) = earlier.filter(|_| present != wanted) {
-                let show = |value: Option<&String>| value.map_or("not set", String::as_str).to_owned();
-                let change = format!("{key}: {} -> {}", show(present), show(wanted));
+        for (key, change) in last.changes_by(file) {
+            let has_wanted_value = |deployment: &Deployment| deployment.entries.get(key) == file.entries.get(key);
+            if let Some(earlier) = self.deployments.iter().rposition(has_wanted_value) {
                 undone.entry(earlier + 1).or_default().push((key, change));
             }
         }
@@ -233,6 +230,26 @@ impl History {
 }
 
 impl Deployment {
+    /// Each key in which `file` differs, with its change in words.
+    fn changes_by<'a>(&'a self, file: &'a ClusterFile) -> Vec<(&'a str, String)> {
+        let show = |value: Option<&String>| value.map_or("not set", String::as_str).to_owned();
+        let change = |key: &'a String| {
+            let (present, wanted) = (self.entries.get(key), file.entries.get(key));
+            (present != wanted).then(|| (key.as_str(), format!("{key}: {} -> {}", show(present), show(wanted))))
+        };
+        let keys = BTreeSet::from_iter(self.entries.keys().chain(file.entries.keys()));
+        keys.into_iter().filter_map(change).collect()
+    }
+
+    /// For a `file` from before this deployment: all its differences undo it, even with values that were never deployed.
+    pub(super) fn undone_by_older<'a>(&'a self, file: &'a ClusterFile, origin: Origin) -> Undone<'a> {
+        Undone {
+            deployment: self,
+            changes: self.changes_by(file),
+            origin,
+        }
+    }
+
     /// The latest time at which these entries are known to have been wanted, in Unix seconds.
     pub(super) fn last_seen(&self) -> u64 {
         self.commit

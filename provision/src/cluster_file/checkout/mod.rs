@@ -23,17 +23,24 @@ const VERSIONS_MAX: usize = 100;
 /// The deployments whose changes `file` would undo, and whether its repository shows that to be intended.
 pub(crate) fn undone<'a>(history: &'a History, file: &'a ClusterFile) -> Vec<Undone<'a>> {
     let mut undone = history.undone_by(file);
-    if !undone.is_empty()
-        && let (Some(last), Some(checkout)) = (history.last(), Checkout::of(file))
-    {
-        let origin = checkout.origin(last).unwrap_or_else(|error| {
-            // Git's message has the remedy, as for a directory of another owner.
-            let words = error.to_string();
-            Origin::GitFailed(Vec::from_iter(words.split_whitespace()).join(" "))
-        });
-        for undone in &mut undone {
-            undone.origin = origin.clone();
-        }
+    let last = history.last().filter(|last| last.entries != file.entries);
+    let (Some(last), Some(checkout)) = (last, Checkout::of(file)) else {
+        return undone;
+    };
+
+    // A file with only new values needs no git, so a failure of git does not stop it.
+    if undone.is_empty() {
+        let origin = checkout.origin_if_older(last).unwrap_or_default();
+        return Vec::from_iter(origin.map(|origin| last.undone_by_older(file, origin)));
+    }
+
+    let origin = checkout.origin(last).unwrap_or_else(|error| {
+        // Git's message has the remedy, as for a directory of another owner.
+        let words = error.to_string();
+        Origin::GitFailed(Vec::from_iter(words.split_whitespace()).join(" "))
+    });
+    for undone in &mut undone {
+        undone.origin = origin.clone();
     }
     undone
 }
@@ -83,6 +90,23 @@ impl<'a> Checkout<'a> {
             Origin::ShallowClone
         } else {
             Origin::Outdated
+        })
+    }
+
+    /// `None` unless the checkout is from before the deployed commit, as that of a job which a later one has overtaken.
+    /// A squash or a rebase does not descend from that commit either, but has a later date.
+    fn origin_if_older(&self, deployed: &Deployment) -> Result<Option<Origin>, SubprocessError> {
+        let (Some(commit), Some(newest)) = (&deployed.commit, self.versions(1)?.pop()) else {
+            return Ok(None);
+        };
+        if newest.time > commit.time {
+            return Ok(None);
+        }
+
+        Ok(match self.origin(deployed)? {
+            Origin::Outdated => Some(Origin::Outdated),
+            Origin::ShallowClone if newest.time < commit.time => Some(Origin::ShallowClone),
+            _ => None,
         })
     }
 

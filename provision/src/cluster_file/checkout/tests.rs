@@ -112,6 +112,26 @@ impl Team {
     }
 }
 
+#[test]
+#[ignore = "needs git"]
+fn overtaken_commit_is_outdated_although_its_value_was_never_deployed() {
+    prerequisites::require!("git");
+    // The second successor reverts it, so its deployment changes nothing.
+    for successor in [4, 2] {
+        let mut team = Team::after_change();
+        team.commit_quota(3);
+        team.git("tag overtaken");
+        assert_eq!(team.origin_of("envs/prod.toml"), None);
+        team.commit_quota(successor);
+        team.deploy();
+
+        team.set_quota(5);
+        assert_eq!(team.origin_of("envs/prod.toml"), None);
+        team.git("checkout --force overtaken");
+        team.check(Origin::Outdated);
+    }
+}
+
 /// The quota returns to earlier values. The job of any one commit may have been skipped, and any job is run again.
 #[test]
 #[ignore = "needs git"]
