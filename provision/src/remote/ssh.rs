@@ -488,6 +488,9 @@ impl Ssh {
                 "add your key to ssh-agent and to the host, or set another user in the host's ssh key, until this \
                  needs no password",
             )
+            .hint(Hint::text(
+                "but a key of cluster.read_only_keys needs only the flag --read-only, of deploy --plan or status",
+            ))
         } else if stderr.contains("Connection refused") {
             failed(&format!("it responds, but sshd does not listen ({last})"), "check")
         } else if DROPPED.iter().any(|words| stderr.contains(words)) {

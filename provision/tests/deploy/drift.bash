@@ -122,6 +122,7 @@ strict_plan_names_each_drift_and_its_remedy() {
     said "the role readers is not in the file"
     said "db-2: the drop-in $UNITS/holdfast-defrag.timer.d/own.conf"
     said "db-2: the drop-in /run/systemd/system/service.d/all.conf"
+    said "then: provision restart"
     said "db-3: holdfast-pki.service is not running"
     said "db-3: holdfast-check.timer is not running"
     said "db-3: /run/systemd/system/holdfast-backup.service masks"
@@ -135,6 +136,7 @@ strict_plan_has_one_code_for_what_a_deployment_refuses() {
     operate 8 "--overwrite-drift" "$PLAN"
     operate 4 "db-1: $UNITS/holdfast-check.service was edited by hand" "$PLAN --strict"
     said 'db-2: log.level is "debug" in /etc/holdfast/provision.d/own.toml'
+    [[ $OUTPUT != *"--strict --overwrite-drift"* ]] || fail "a remedy is only another plan: $OUTPUT"
     operate 0 "is healthy" "provision deploy cluster.toml --overwrite-drift"
 
     expect 0 "" db-1 holdfast user grant-role web root

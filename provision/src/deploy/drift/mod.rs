@@ -13,7 +13,7 @@ use super::context::Context;
 use super::observe::Host;
 use super::requests::FindDrift;
 use crate::client::parallel_map;
-use crate::command::{CommandError, Hint, shell_command};
+use crate::command::{CommandError, Hint, ShellCommand, shell_command};
 
 /// One difference between a cluster and its file. It never has the content of a file, which may be a secret.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -72,7 +72,22 @@ impl Drift {
 
     pub(super) fn refusal(error: &CommandError) -> Drift {
         let detail = format!("a deployment would fail: {}", error.cause());
-        Drift::new(DriftKind::Refusal, detail, error.hints().to_vec())
+
+        // A hint that repeats this command with a further flag would only plan again.
+        let as_deployment = |hint: &Hint| {
+            let command = hint.command.as_ref().map(|command| {
+                let mut words = command.words().to_vec();
+                if words.iter().any(|word| word == "--strict") {
+                    words.retain(|word| !["--plan", "--dry-run", "--strict", "--read-only"].contains(&word.as_str()));
+                }
+                ShellCommand::from_words(words)
+            });
+            Hint {
+                command,
+                ..hint.clone()
+            }
+        };
+        Drift::new(DriftKind::Refusal, detail, error.hints().iter().map(as_deployment))
     }
 
     fn on(self, host: &str) -> Drift {
@@ -106,7 +121,13 @@ pub(super) fn find(context: &Context<'_>, hosts: &[Host]) -> Vec<Drift> {
         Vec::from_iter(found.into_iter().map(|drift| drift.on(host.name())))
     });
 
-    let skipped = context.options.skip.iter().map(|name| {
+    // A new host of a read-only run is a pending step instead.
+    let skipped = context
+        .options
+        .skip
+        .iter()
+        .filter(|name| !context.new_hosts.contains(name));
+    let skipped = skipped.map(|name| {
         let detail = "it is skipped, so its state is unknown".to_owned();
         Drift::new(DriftKind::Unknown, detail, [Hint::text("plan without --skip")]).on(name)
     });

@@ -1,10 +1,14 @@
 //! Runs on a host: compares its units with its applied settings, and finds the files that change what they do.
 
 use std::collections::BTreeSet;
+use std::fs::DirEntry;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use super::{Drift, DriftKind};
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::Spec;
+use crate::config::{Spec, TlsMode};
 use crate::desired::state::{DesiredUnit, desired};
 use crate::existing_etcd;
 use crate::host::facts::unit_name;
@@ -21,6 +25,10 @@ pub(crate) fn find(spec: &Spec) -> Result<Vec<Drift>, CommandError> {
     let installed = Vec::from_iter(desired.files.iter().filter_map(|file| unit_name(&file.path)));
     let mut found = in_files(&Target::Live, &installed);
 
+    if spec.tls.mode == TlsMode::ClusterCa {
+        found.extend(exposed_keys(spec.tls.dir.as_path()));
+    }
+
     let must_sign = match pki::admission(&CertDir::for_host(&spec.tls), spec, clock::unix_seconds()) {
         Ok(admission) => !matches!(admission, Admission::Closed),
         Err(error) => {
@@ -35,6 +43,28 @@ pub(crate) fn find(spec: &Spec) -> Result<Vec<Drift>, CommandError> {
         found.extend(in_state(unit, &report, unit.is_long_running() || must_sign));
     }
     Ok(found)
+}
+
+/// The keys in `tls.dir` that all users may read.
+fn exposed_keys(dir: &Path) -> Vec<Drift> {
+    let mut found = Vec::new();
+    for dir in [dir, &dir.join("authority")] {
+        let entries = match std::fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
+            Ok(entries) => entries,
+            // The plan restores what is missing.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            Err(error) => return vec![Drift::unknown(format!("cannot list {} ({error})", dir.display()))],
+        };
+        for path in BTreeSet::from_iter(entries.iter().map(DirEntry::path)) {
+            let is_key = path.extension().is_some_and(|extension| extension == "key");
+            if is_key && path.metadata().is_ok_and(|file| file.mode() & 0o004 != 0) {
+                let remedy = Hint::run("run there", shell_command!["chmod", "o=", path.display()]);
+                let detail = format!("{} has a mode that lets all users read it", path.display());
+                found.push(Drift::new(DriftKind::Edit, detail, [remedy]));
+            }
+        }
+    }
+    found
 }
 
 fn in_state(unit: &DesiredUnit, report: &UnitReport, must_run: bool) -> Option<Drift> {
@@ -128,7 +158,17 @@ fn of_drop_in(target: &Target, path: &str, text: &str) -> Result<Option<Drift>, 
         }
         Origin::Manual => {
             let detail = format!("the drop-in {path} is from neither the image nor a package");
-            Some(Drift::new(DriftKind::DropIn, detail, removal(path)))
+
+            // The server keeps the drop-in's effect until it starts again.
+            let is_of_server = ["/holdfast.service.d/", "/service.d/"]
+                .iter()
+                .any(|dir| path.contains(dir));
+            let restart = is_of_server.then(|| Hint::run("then", shell_command!["provision", "restart"]));
+            Some(Drift::new(
+                DriftKind::DropIn,
+                detail,
+                removal(path).into_iter().chain(restart),
+            ))
         }
     })
 }
@@ -143,6 +183,7 @@ fn removal(path: &str) -> [Hint; 2] {
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::os::unix::fs::PermissionsExt;
 
     use super::*;
 
@@ -201,6 +242,23 @@ mod tests {
                 &[DriftKind::DropIn],
             );
         }
+    }
+
+    #[test]
+    fn key_that_all_users_may_read_is_drift() {
+        let root = tempfile::tempdir().expect("a directory");
+        let target = Target::Tree(root.path().to_owned());
+        assert_eq!(exposed_keys(root.path()), []);
+        for (name, mode) in [
+            ("/ca.crt", 0o644),
+            ("/peer.key", 0o640),
+            ("/server.key", 0o644),
+            ("/authority/ca.key", 0o604),
+        ] {
+            write(&target, name, "");
+            fs::set_permissions(target.path(name), fs::Permissions::from_mode(mode)).expect("changed");
+        }
+        assert_eq!(exposed_keys(root.path()).len(), 2);
     }
 
     #[test]
