@@ -149,6 +149,7 @@ fn examples_and_generated_files_match_their_schemas() {
             let schema = match block.text.lines().next() {
                 Some(line) if line.ends_with("/image.toml") => "image.json",
                 _ if block.text.contains("[[hosts]]") => "cluster.json",
+                _ if block.text.contains("\nlike = ") || block.text.contains("\ndeploy.") => "cluster.json",
                 _ => "provision.json",
             };
             documents.push((

@@ -235,7 +235,8 @@ fn units(case: &str) -> (tempfile::TempDir, Vec<PathBuf>) {
     let data_disk = if ["tls", "full", "fleet"].contains(&case) { 2 } else { 0 };
     let archive = usize::from(paths.iter().any(|path| path.ends_with(crate::desired::ARCHIVE_UNIT)));
     let os_update = 2 * usize::from(case == "full");
-    let expected = 17 + renewal + data_disk + archive + os_update;
+    let read_only_login = 2 * usize::from(case == "full");
+    let expected = 17 + renewal + data_disk + archive + os_update + read_only_login;
     assert_eq!(paths.len(), expected, "server, services, timers");
     (dir, paths)
 }
@@ -270,6 +271,8 @@ fn services_stay_within_systemd_analyze_security_exposure_limit() {
             .filter(|path| path.extension().is_some_and(|e| e == "service"))
             // Packages may change any part of the host, so their installation has no sandbox.
             .filter(|path| !path.ends_with("holdfast-os-update.service"))
+            // A sandbox would change what the checks of a read-only plan see.
+            .filter(|path| !path.ends_with("holdfast-plan.service"))
             // A replacement or a reload may write every file that `provision apply` does.
             .filter(|path| !path.ends_with("holdfast-repair.service") && !path.ends_with("holdfast-reload.service"))
         {
