@@ -14,7 +14,7 @@ concurrency:
 
 env:
   # Warnings are errors, so a new release of Rust could fail an unchanged commit.
-  RUSTUP_TOOLCHAIN: "1.95"
+  RUSTUP_TOOLCHAIN: "1.100"
 
 jobs:
   ci:

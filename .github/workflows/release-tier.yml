@@ -20,11 +20,11 @@ jobs:
     # The published files are built on Debian 12. The tests mount file systems and boot containers, and the host checks
     # need a real file system in /var/tmp. Two SDKs of the hosted runner are mounted only to free their disk space.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --volume /var/tmp --volume /usr/local/lib/android:/unused/android --volume /usr/share/dotnet:/unused/dotnet
     env:
       # rust-toolchain.toml would select the newest release.
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
       # An estimate for the builds, toolchains and images of one slice.
       FREE_GIB_MIN: 25
     steps:

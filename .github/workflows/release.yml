@@ -16,11 +16,11 @@ jobs:
     # The container image gets the libraries of Debian 12. The base system of the VM images needs mounts, and the
     # host checks need a real file system in /var/tmp.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --volume /var/tmp
     env:
       # rust-toolchain.toml would select the newest release.
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - uses: actions/checkout@v7
         with:

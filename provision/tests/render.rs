@@ -158,7 +158,7 @@ fn second_run_leaves_what_a_first_one_would_write_and_the_files_of_others() {
 
 #[test]
 fn mistake_that_needs_no_host_is_refused_with_its_line() {
-    let recipient = age::x25519::Identity::generate().to_public();
+    let recipient = "age1jg4rezj9wq2cr34cue6djxcmtcjkpd8erllf65ttmfhrqgaal9cq9m7zlg";
     let encrypted = BUCKET.replace("[]", &format!("['{recipient}']"));
     let wrong_identity = format!("deploy.backup_identity = 'text'\nbackup.remote.identity = '/etc/k'\n{encrypted}");
     let hidden = format!("backup.remote.ca_file = '/root/ca.crt'\n{BUCKET}");

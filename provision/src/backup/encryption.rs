@@ -6,10 +6,20 @@
 use std::io::{Read, Write};
 
 use age::stream::{StreamReader, StreamWriter};
-use age::x25519::Recipient;
+use age::x25519::Identity;
 use age::{Decryptor, Encryptor, IdentityFile};
 
 use crate::command::{Failure, Hint, shell_command};
+
+/// An X25519 public key, `age1...`.
+#[expect(deprecated, reason = "existing configurations name X25519 recipients")]
+type Recipient = age::x25519::Recipient;
+
+/// Generates an X25519 key pair.
+#[expect(deprecated, reason = "backup.remote.encrypt_to accepts only X25519 recipients")]
+pub(crate) fn generate_identity() -> Identity {
+    Identity::generate()
+}
 
 /// Why a backup could not be decrypted.
 #[derive(Debug, thiserror::Error)]
@@ -101,13 +111,13 @@ mod tests {
 
     #[test]
     fn decryption_needs_the_identity_and_detects_corruption() {
-        let pair = age::x25519::Identity::generate();
-        let other = age::x25519::Identity::generate();
+        let pair = generate_identity();
+        let other = generate_identity();
         let content = vec![7; 200_000];
         let mut writer = encrypt(&[pair.to_public().to_string()], Vec::new()).expect("a header");
         writer.write_all(&content).expect("written");
         let sealed = writer.finish().expect("ended");
-        let open = |sealed: &[u8], identity: &age::x25519::Identity| {
+        let open = |sealed: &[u8], identity: &Identity| {
             let text = identity.to_string();
             let mut reader = decrypt(sealed, text.expose_secret()).map_err(|e| e.to_string())?;
             let mut content = Vec::new();

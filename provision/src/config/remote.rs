@@ -304,7 +304,9 @@ fn check_recipients(raw: &RawRemote, validator: &mut Validator<'_>) {
     };
     for recipient in recipients {
         let text = recipient.get_ref();
-        if let Err(why) = text.parse::<age::x25519::Recipient>() {
+        #[expect(deprecated, reason = "existing configurations name X25519 recipients")]
+        let parsed = text.parse::<age::x25519::Recipient>();
+        if let Err(why) = parsed {
             let message = format!(
                 "backup.remote.encrypt_to has {text:?}, which is not an age recipient ({why}); create a key pair with provision backup keygen or age-keygen, which prints \"age1...\""
             );

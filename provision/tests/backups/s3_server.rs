@@ -235,7 +235,7 @@ async fn respond(
     let body = body
         .collect()
         .await
-        .map_err(|error| HttpError::new(error.into()))?
+        .map_err(|error| HttpError::from_std_error(error.into()))?
         .to_bytes();
     if let Some(account) = &options.account {
         let token = head.headers.remove(header::AUTHORIZATION);
@@ -391,7 +391,7 @@ fn forward_until_limit(mut client: &TcpStream, mut store: &TcpStream, left: &Ato
         };
         let taken = u64::try_from(read).expect("small");
         let before = left
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
                 Some(left.saturating_sub(taken))
             })
             .expect("always some");

@@ -18,21 +18,20 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Interval between purges: half of the time for which mimalloc keeps free memory.
 const PURGE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Makes mimalloc return free memory to the kernel. mimalloc purges only during allocations or when a thread exits, so
-/// a member that is idle after a burst would keep hundreds of megabytes. This function therefore starts a short-lived
-/// thread periodically; calling `mi_collect` would need unsafe code.
+/// Makes mimalloc return free memory to the kernel. By itself, mimalloc purges only during allocations, so a member that
+/// is idle after a burst would keep hundreds of megabytes.
 fn purge_free_memory() {
     loop {
         thread::sleep(PURGE_INTERVAL);
-        let allocate = || drop(std::hint::black_box(Box::new(0_u8)));
-        // If no thread can be started, the next round tries again.
-        let _ = thread::Builder::new().spawn(allocate).map(thread::JoinHandle::join);
+        mimalloc::collect(false);
     }
 }
 
 /// Runs everything on a thread whose stack is large enough for deeply nested transactions in the log.
 fn main() -> ExitCode {
     Signals::block();
+    // Keep free memory for one second instead of four. Options are not thread-safe, so this precedes the first thread.
+    mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_mult, 1);
     set_holdfast_version(build_version::version!());
     let main = thread::Builder::new().stack_size(state_machine::TXN_STACK_BYTES);
     match main.spawn(run).map(thread::JoinHandle::join) {

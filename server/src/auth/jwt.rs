@@ -84,10 +84,12 @@ impl JwtTokens {
             keys::parse_public_key(algorithm, public).map_err(invalid_key("pub-key"))?;
         }
         let (signing_key, verifying_key) = match (private, public) {
-            (Some(secret), _) if is_symmetric(algorithm) => (
-                Some(EncodingKey::from_secret(&secret)),
-                DecodingKey::from_secret(&secret),
-            ),
+            (Some(secret), _) if is_symmetric(algorithm) => {
+                // The library accepts every secret but the empty one.
+                let empty = |_| invalid_key("priv-key")("the file is empty".to_owned());
+                let signing_key = EncodingKey::from_secret(&secret).map_err(empty)?;
+                (Some(signing_key), DecodingKey::from_secret(&secret).map_err(empty)?)
+            }
             (Some(pem), _) => {
                 let pair = keys::parse_private_key(algorithm, &pem).map_err(invalid_key("priv-key"))?;
                 (Some(pair.signing_key), pair.verifying_key)
@@ -232,14 +234,14 @@ mod tests {
         JwtTokens {
             verified: Mutex::default(),
             algorithm: Algorithm::HS256,
-            signing_key: Some(EncodingKey::from_secret(SECRET)),
-            verifying_key: DecodingKey::from_secret(SECRET),
+            signing_key: Some(EncodingKey::from_secret(SECRET).expect("a secret")),
+            verifying_key: DecodingKey::from_secret(SECRET).expect("a secret"),
             lifetime: Duration::from_secs(60),
         }
     }
 
     fn signed(algorithm: Algorithm, claims: &Value) -> String {
-        let key = EncodingKey::from_secret(SECRET);
+        let key = EncodingKey::from_secret(SECRET).expect("a secret");
         jsonwebtoken::encode(&Header::new(algorithm), claims, &key).expect("signed")
     }
 

@@ -34,7 +34,7 @@ impl CancelThrottle {
 
     fn count(&self, change: impl Fn(u32) -> Option<u32>) {
         // An error only means that the count did not change.
-        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, change);
+        let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, change);
     }
 }
 

@@ -14,12 +14,13 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::process::Command;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use fuser::{
-    BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
-    INodeNo, LockOwner, MountOption, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    BackgroundSession, Config, Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
+    Generation, INodeNo, LockOwner, Mode, MountOption, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr,
+    WriteFlags,
 };
 use prerequisites::{Need, has};
 use storage::disk::simulated::{PowerLoss, SimulatedDisk};
@@ -228,35 +229,48 @@ impl Filesystem for FuseHandler {
         &self,
         _: &Request,
         number: INodeNo,
-        _: Option<u32>,
-        _: Option<u32>,
-        _: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        _: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: SetAttr,
         _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
+        _: bool,
         reply: ReplyAttr,
     ) {
-        let resized = size.map_or(Ok(()), |size| {
+        let resized = changes.size.map_or(Ok(()), |size| {
             self.change(|inodes| Ok(inodes.file(number)?.set_size(size)?))
         });
         let attributes = resized.and_then(|()| self.attributes(number));
         answer!(reply, attributes, it => reply.attr(&CACHE_TTL, &it));
     }
 
-    fn create(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, _: i32, reply: ReplyCreate) {
+    fn create(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        _: Mode,
+        _: Mode,
+        _: OpenFlags,
+        _: bool,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyCreate,
+    ) {
         let number = self.change(|inodes| inodes.create_file(parent, name));
         let made = number.and_then(|it| self.attributes(it));
         answer!(reply, made, it =>
             reply.created(&CACHE_TTL, &it, Generation(0), FileHandle(0), FopenFlags::empty()));
     }
 
-    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        _: Mode,
+        _: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         let number = self.change(|inodes| inodes.create_dir(parent, name));
         let made = number.and_then(|it| self.attributes(it));
         answer!(reply, made, it => reply.entry(&CACHE_TTL, &it, Generation(0)));
@@ -278,6 +292,7 @@ impl Filesystem for FuseHandler {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         if !flags.is_empty() {
@@ -334,10 +349,10 @@ impl Filesystem for FuseHandler {
         _: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        if mode != 0 {
+        if !mode.is_empty() {
             return reply.error(Errno::EOPNOTSUPP);
         }
         let grown = self.change(|inodes| Ok(inodes.file(number)?.allocate(offset + length)?));

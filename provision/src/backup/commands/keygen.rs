@@ -6,11 +6,11 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use age::secrecy::ExposeSecret;
-use age::x25519::Identity;
 use clap::Args;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::backup::encryption::generate_identity;
 use crate::command::{CommandError, Hint};
 use crate::exit_code::Exit;
 use crate::host::{file_error, sync_parent};
@@ -44,7 +44,7 @@ pub(super) fn run(arguments: &KeygenArguments, output: &Output) -> Result<Exit, 
         }
         file => file.map_err(file_error("create", path.display()))?,
     };
-    let identity = Identity::generate();
+    let identity = generate_identity();
     let recipient = identity.to_public().to_string();
     // The format of age-keygen.
     writeln!(

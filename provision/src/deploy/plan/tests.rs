@@ -241,7 +241,7 @@ fn restore_keeps_the_ca_of_the_newest_backup_or_needs_consent() {
 #[test]
 fn turning_a_protection_off_needs_its_flag() {
     let bucket = "backup.remote = { kind = 'google', bucket = 'b', credentials = 'instance'";
-    let recipient = age::x25519::Identity::generate().to_public();
+    let recipient = crate::backup::encryption::generate_identity().to_public();
     let encrypted = format!("{bucket}, encrypt_to = ['{recipient}'] }}");
     let check = |present: &str, wanted: &str, expected: &[&str]| {
         let parse = |settings: &str| {

@@ -6,7 +6,6 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use age::secrecy::ExposeSecret;
-use age::x25519::Identity;
 use nix::unistd::Group;
 use serde::{Deserialize, Serialize};
 
@@ -93,7 +92,7 @@ impl Request for ImportSecret {
 }
 
 fn new_recipient(identity_file: &Path) -> Result<String, CommandError> {
-    let identity = Identity::generate();
+    let identity = encryption::generate_identity();
     let text = identity.to_string();
     write(
         identity_file,

@@ -57,7 +57,7 @@ fn resolve(text: &str, now: Timestamp, local: impl Fn() -> Option<TimeZone>) -> 
         return Ok(time);
     }
     if let Some(span) = time_ago(text)? {
-        let then = now.to_zoned(TimeZone::UTC).checked_sub(span);
+        let then = now.to_zoned_datetime(TimeZone::UTC).checked_sub(span);
         return Ok(then.map_err(|_| EXPECTED)?.timestamp());
     }
     let time = CalendarTime::parse(text).ok_or(EXPECTED)?;

@@ -43,6 +43,7 @@ fn transfer_histogram() -> Histogram {
 }
 
 /// Registers a counter under etcd's name, and also with the suffix `_total`, which earlier releases gave it.
+/// prometheus-client has a debug assertion against that suffix; our profiles compile it without debug assertions.
 fn with_total_alias(registry: &mut Registry, name: &str, help: &str) -> Family<Labels, Counter> {
     let family = registry.family::<Counter>(name, help);
     registry.add(&format!("{name}_total"), &format!("An alias of {name}"), family)
