@@ -165,35 +165,40 @@ fn built_binary(name: &str, variable: &str) -> PathBuf {
     }
 
     let own = env::current_exe().expect("this program has a path");
+    let profile_dir = profile_dir(&own);
     if let Some(cargo) = env::var_os("CARGO")
         && env::var_os("CARGO_MANIFEST_DIR").is_some()
     {
-        build(Command::new(cargo), name, &own);
+        build(Command::new(cargo), name, profile_dir);
     }
 
-    // <target>/<profile>/deps/it-<hash>, or <target>/<profile>/bench.
-    let beside = own.ancestors().skip(1).take(2).map(|dir| dir.join(name));
-    let found = beside.clone().find(|program| program.is_file());
-    let wanted = beside.last().unwrap_or_default();
-    found.unwrap_or_else(|| {
-        let release = if wanted.parent().is_some_and(|dir| dir.ends_with("release")) {
-            " --release"
-        } else {
-            ""
-        };
-        panic!(
-            "{} is missing: run `cargo build{release} -p {name}` first, or set {variable}",
-            wanted.display()
-        )
-    })
+    let program = profile_dir.join(name);
+    let release = if profile_dir.ends_with("release") {
+        " --release"
+    } else {
+        ""
+    };
+    assert!(
+        program.is_file(),
+        "{} is missing: run `cargo build{release} -p {name}` first, or set {variable}",
+        program.display()
+    );
+    program
+}
+
+/// The directory `<target>/<profile>` of a test, `<target>/<profile>/build/<package>/<hash>/out/it-<hash>`, or of a
+/// binary, `<target>/<profile>/bench`.
+fn profile_dir(executable: &Path) -> &Path {
+    let dir = executable.parent().expect("a directory");
+    match dir.ancestors().nth(3) {
+        Some(build) if dir.ends_with("out") && build.ends_with("build") => build.parent().expect("a directory"),
+        _ => dir,
+    }
 }
 
 /// Brings a binary up to date. `cargo test` builds only the binaries of the packages whose tests it runs, so with `-p` or
 /// `--test`, it would leave an old one. The make targets build everything beforehand.
-fn build(mut cargo: Command, name: &str, own_executable: &Path) {
-    let mut above = own_executable.ancestors().skip(1);
-    let profile_dir = above.find(|dir| !dir.ends_with("deps")).expect("a directory");
-
+fn build(mut cargo: Command, name: &str, profile_dir: &Path) {
     // The example selects the same features as the tests, so that nothing is compiled twice.
     cargo.args(["build", "--quiet", "--example=test_features", "--bin", name]);
     cargo
