@@ -140,7 +140,10 @@ impl Pki {
     }
 
     fn trust(&mut self, params: CertificateParams) -> Chain {
-        let (key, sent) = (Arc::new(KeyPair::generate().expect("a key")), Vec::new());
+        let (key, sent) = (
+            Arc::new(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key")),
+            Vec::new(),
+        );
         self.trusted.push(params.self_signed(&*key).expect("signed").into());
         Chain { params, key, sent }
     }
@@ -152,12 +155,18 @@ impl Pki {
 
     fn intermediate(&mut self, issuer: &Chain, extensions: &[CustomExtension]) -> Chain {
         let params = self.params(true, extensions);
-        issuer.issue(params, Arc::new(KeyPair::generate().expect("a key")))
+        issuer.issue(
+            params,
+            Arc::new(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key")),
+        )
     }
 
     fn leaf(&mut self, issuer: &Chain, extensions: &[CustomExtension]) -> Chain {
         let params = self.params(false, extensions);
-        issuer.issue(params, Arc::new(KeyPair::generate().expect("a key")))
+        issuer.issue(
+            params,
+            Arc::new(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key")),
+        )
     }
 
     fn case(&mut self, name: &str, issuer: &Chain, extensions: &[CustomExtension]) {

@@ -63,7 +63,7 @@ fn generate(directory: &Path) {
         params
     };
     let write = |name: &str, pem: String| fs::write(directory.join(name), pem).expect("written");
-    let new_key = || KeyPair::generate().expect("a key");
+    let new_key = || KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let mut authority = params(Some("CA"));
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = CertifiedIssuer::self_signed(authority, new_key()).expect("a CA");

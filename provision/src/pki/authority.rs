@@ -46,7 +46,7 @@ pub(crate) struct CertificateAuthority {
 
 impl PrivateKey {
     pub(super) fn generate() -> Result<PrivateKey, rcgen::Error> {
-        let pair = KeyPair::generate()?;
+        let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         Ok(PrivateKey {
             pem: pair.serialize_pem(),
             pair,
@@ -70,7 +70,7 @@ impl CertificateAuthority {
             what: "a CA".to_owned(),
             cause,
         };
-        let key = KeyPair::generate().map_err(creation_error)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(creation_error)?;
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         // Give the CA a unique name, so that it can be distinguished from its successor.
@@ -170,7 +170,8 @@ impl CertificateAuthority {
         request: &CertificateSpec,
         time: impl Into<ClockReading>,
     ) -> Result<(String, String), PkiError> {
-        let key = KeyPair::generate().map_err(|cause| creation_error(request, cause))?;
+        let key =
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|cause| creation_error(request, cause))?;
         Ok((self.sign(request, &key, time)?, key.serialize_pem()))
     }
 

@@ -62,7 +62,7 @@ pub(crate) mod tests {
         if is_authority {
             params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         }
-        let key = rcgen::KeyPair::generate().expect("a key");
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         params.self_signed(&key).expect("a certificate").pem()
     }
 

@@ -195,12 +195,12 @@ fn store_certificate_must_match_ca_file() {
 
 /// A TLS configuration for `localhost`, and its CA.
 fn certificates() -> (Arc<rustls::ServerConfig>, String) {
-    let authority_key = rcgen::KeyPair::generate().expect("a key");
+    let authority_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let mut params = rcgen::CertificateParams::new(Vec::new()).expect("no names");
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let authority = params.self_signed(&authority_key).expect("an authority");
     let issuer = rcgen::Issuer::new(params, authority_key);
-    let key = rcgen::KeyPair::generate().expect("a key");
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let params = rcgen::CertificateParams::new(vec!["localhost".to_owned()]).expect("a name");
     let certificate = params.signed_by(&key, &issuer).expect("a certificate");
     (server_config(&certificate, &key), authority.pem())
@@ -337,7 +337,7 @@ fn backup_that_was_damaged_only_in_transit_counts_again_once_it_is_verified() {
 #[test]
 fn self_signed_store_certificate_is_accepted_for_its_name() {
     let (dir, member) = follower(1, 10);
-    let key = rcgen::KeyPair::generate().expect("a key");
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let mut params = rcgen::CertificateParams::new(vec!["localhost".to_owned()]).expect("a name");
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let certificate = params.self_signed(&key).expect("a certificate");

@@ -359,7 +359,7 @@ pub(crate) fn self_signed(dir: &Path, hosts: Vec<String>, years: u64) -> io::Res
         let now = time::OffsetDateTime::from(crate::sys::clock::wall());
         parameters.not_before = now;
         parameters.not_after = now + time::Duration::days(365 * i64::try_from(years).unwrap_or(1));
-        let pair = rcgen::KeyPair::generate()?;
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         Ok((parameters.self_signed(&pair)?.pem(), pair.serialize_pem()))
     })();
     let (certificate_pem, key_pem) = generated.map_err(|error: rcgen::Error| io::Error::other(error))?;

@@ -30,7 +30,7 @@ impl Certificates {
             params.distinguished_name.push(DnType::CommonName, name);
             params
         };
-        let new_key = || KeyPair::generate().expect("a key");
+        let new_key = || KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let mut authority = params("authority");
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let authority = CertifiedIssuer::self_signed(authority, new_key()).expect("a CA");
