@@ -8,7 +8,7 @@
     <dependency>
       <groupId>io.grpc</groupId>
       <artifactId>grpc-netty-shaded</artifactId>
-      <version>1.85.1</version>
+      <version>1.86.0</version>
     </dependency>
   </dependencies>
 </project>
