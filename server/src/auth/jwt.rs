@@ -240,6 +240,17 @@ mod tests {
         }
     }
 
+    #[test]
+    fn empty_secret_is_refused() {
+        let options = JwtOptions {
+            method: "HS256".to_owned(),
+            public_key: None,
+            private_key: Some("/dev/null".into()),
+            lifetime: Duration::from_secs(60),
+        };
+        assert!(JwtTokens::new(&options).is_err_and(|error| error.contains("the file is empty")));
+    }
+
     fn signed(algorithm: Algorithm, claims: &Value) -> String {
         let key = EncodingKey::from_secret(SECRET).expect("a secret");
         jsonwebtoken::encode(&Header::new(algorithm), claims, &key).expect("signed")
