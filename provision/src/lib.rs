@@ -35,7 +35,6 @@ use std::process::ExitCode;
 use provision_base::{clock, exit_code, output, paths, progress, version};
 
 /// Runs the command in the arguments of the process. `build_version` is the version of the binary.
-#[must_use]
 pub fn run(build_version: &'static str) -> ExitCode {
     version::set_current(build_version);
     cli::run(std::env::args_os()).into()

@@ -431,7 +431,7 @@ impl Member {
         if !self.is_primary_lessor(world.now) {
             return;
         }
-        let term = Some(self.raft.status().term).filter(|_| !self.has_bug(Bug::DeposedLeaderRevokes));
+        let term = (!self.has_bug(Bug::DeposedLeaderRevokes)).then_some(self.raft.status().term);
         let clocks = &mut self.applier.leases;
         for LeaseId(id) in clocks.expired(world.time(), REVOCATION_RETRY) {
             let data = clients::encode(UNTRACKED_ID, |request| {

@@ -307,8 +307,8 @@ impl Remote {
         }
         let printed = self.run(&Script::ReadLayers(IMAGE_LAYERS))?;
         let fields = Vec::from_iter(printed.split('\0'));
-        let files = fields.chunks_exact(2);
-        Ok(files.map(|file| (file[0].to_owned(), file[1].to_owned())).collect())
+        let files = fields.as_chunks().0.iter().copied();
+        Ok(files.map(|[path, text]| (path.to_owned(), text.to_owned())).collect())
     }
 
     pub(crate) fn has_node_exporter(&self) -> Result<bool, CommandError> {

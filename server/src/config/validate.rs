@@ -330,7 +330,7 @@ fn corruption_checks(settings: &RawSettings, gates: &FeatureGates) -> Result<Cor
     Ok(CorruptionChecks {
         at_start: gates.initial_corrupt_check,
         interval: Some(interval).filter(|interval| !interval.is_zero()),
-        compactions: Some(compactions).filter(|_| gates.compact_hash_check),
+        compactions: gates.compact_hash_check.then_some(compactions),
         scrub: Some(flags::SCRUB_INTERVAL.read(settings)?).filter(|interval| !interval.is_zero()),
     })
 }

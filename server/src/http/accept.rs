@@ -292,7 +292,7 @@ async fn serve_socket<H, R, B>(
         Encryption::Off => None,
         Encryption::Required(tls) => Some(tls),
         Encryption::Optional(tls) => match context.finish(stream.detect_tls()).await {
-            Some(Ok(is_tls)) => Some(tls).filter(|_| is_tls),
+            Some(Ok(is_tls)) => is_tls.then_some(tls),
             _ => return,
         },
     };

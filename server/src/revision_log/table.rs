@@ -25,8 +25,7 @@ pub(super) trait Record: Sized {
     }
 
     fn decode(bytes: &[u8]) -> Self {
-        let number = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
-        let numbers: Vec<u64> = bytes.chunks_exact(NUMBER_BYTES).map(number).collect();
+        let numbers = Vec::from_iter(bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes));
         Self::from_numbers(&numbers)
     }
 }

@@ -208,9 +208,8 @@ impl RevisionTimes {
     /// Imports another member's export to fill the gap left by a snapshot at `index` and `revision`. Returns false, and
     /// imports nothing, if the export ends before the snapshot.
     pub(crate) fn import(&self, export: &[u8], index: u64, revision: i64) -> io::Result<bool> {
-        let records = export
-            .chunks_exact(<Option<TimeRecord>>::BYTES)
-            .filter_map(<Option<TimeRecord>>::decode);
+        let (records, _) = export.as_chunks::<{ <Option<TimeRecord>>::BYTES }>();
+        let records = records.iter().filter_map(|bytes| <Option<TimeRecord>>::decode(bytes));
         // Skip timestamps from the exporter's local clock: they only say when that member applied the entries.
         let mut records: Vec<TimeRecord> = records.filter(|record| !record.is_local()).collect();
         let Some(last) = records.pop().filter(|last| last.last_index >= index) else {

@@ -85,7 +85,6 @@ enum Invocation {
 }
 
 /// Runs the command in the arguments of the process. `build_version` is the version of the binary.
-#[must_use]
 pub fn run(build_version: &'static str) -> ExitCode {
     version::set_current(build_version);
     provision_base::subprocess::use_bake_timeout();

@@ -45,7 +45,7 @@ pub(super) fn identify(inputs: &BootInputs) -> Result<Identity, CommandError> {
         source = "the kernel's command line";
     }
     // The configuration in a cluster's seed has the name, and stays the host's only file.
-    let seed = Some(&inputs.seed).filter(|_| !inputs.has_cluster_seed);
+    let seed = (!inputs.has_cluster_seed).then_some(&inputs.seed);
 
     // As in cloud-init, the user data's name comes first. Without metadata, VMware's data source reports the name that the
     // guest already has.

@@ -65,7 +65,7 @@ pub(crate) fn run(spec: &Spec, arguments: &UndoArguments, output: &Output) -> Re
     let choice = BackupSelection {
         cluster: arguments
             .cluster
-            .or(Some(own).filter(|_| lineage.restore_plan(UnixTime(second)).is_none())),
+            .or(lineage.restore_plan(UnixTime(second)).is_none().then_some(own)),
         ..BackupSelection::default()
     };
     let deadline = Deadline::within(spec.backup.timeout.as_duration());

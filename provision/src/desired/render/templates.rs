@@ -340,7 +340,7 @@ pub(in crate::desired) fn environment(spec: &Spec) -> Result<String, RenderError
 
 pub(in crate::desired) fn client_environment(spec: &Spec) -> Result<String, RenderError> {
     let endpoint = spec.local_client();
-    let tls = Some(&spec.tls).filter(|_| endpoint.is_https());
+    let tls = endpoint.is_https().then_some(&spec.tls);
     // Without client authentication, the host may have no client certificate.
     let client_auth = tls.filter(|tls| tls.client_auth);
     let template = ClientEnvironment {

@@ -605,8 +605,8 @@ impl DeleteStep {
         match Arc::make_mut(node) {
             Node::Inner(inner) => {
                 let (first, last) = bounds.children(&inner.bounds);
-                for at in first..=last {
-                    let Child { node, summary: own } = &mut inner.children[at];
+                for (at, child) in inner.children.iter_mut().enumerate().take(last + 1).skip(first) {
+                    let Child { node, summary: own } = child;
                     let before = *own;
                     self.delete_below(node, bounds.for_child(at, first, last), own);
                     *summary = summary.replace(before, *own);

@@ -87,7 +87,7 @@ async fn phase(name: &str, cluster: &mut Cluster, loaded: usize, work: impl Asyn
     let (started, mut calls) = (Instant::now(), JoinSet::new());
     let load = async {
         let mut ticks = tokio::time::interval(INTERVAL);
-        for number in 0.. {
+        for number in 0..u64::MAX {
             let due = ticks.tick().await;
             for client in clients {
                 let (writer, reader) = (client.clone(), client.clone());
