@@ -27,6 +27,7 @@ mod pki;
 mod recovery;
 mod remote;
 mod setup;
+mod size;
 mod status;
 mod survey;
 

@@ -90,6 +90,7 @@ async function tour(page) {
   await says(page, 'about', '0 changes');
   assert.strictEqual(await page.inputValue('#key'), '/a/100%/k');
   await says(page, 'space', 'of 2.0 GiB in use');
+  assert.match(await page.textContent('#space'), /Too little has been observed|the quota/);
   const clipped = await page.locator('.wide').evaluateAll((tables) => tables.filter((it) => it.scrollWidth > it.clientWidth).length);
   assert.strictEqual(clipped, 0, 'columns are off screen');
   const width = await page.evaluate(() => document.documentElement.scrollWidth);

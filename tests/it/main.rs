@@ -73,6 +73,7 @@ mod scrub;
 mod service;
 mod setting_spellings;
 mod single_voter;
+mod size;
 mod slow_disks;
 mod space_reclaim;
 mod stale_members;

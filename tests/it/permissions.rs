@@ -238,6 +238,8 @@ fn table() -> Vec<(&'static str, Value, Row)> {
         ("holdfastpb.Past/Log", json!({}), ROOT),
         ("holdfastpb.Space/Usage", json!({"prefix": encode_key("k/")}), ENTITLED),
         ("holdfastpb.Space/Usage", json!({}), ROOT),
+        ("holdfastpb.Space/Load", json!({}), ROOT),
+        ("holdfastpb.Space/Forecast", json!({}), USERS),
         ("holdfastpb.Conditions/Get", json!({}), ROOT),
         ("holdfastpb.Conditions/Scrub", json!({}), ROOT),
         ("grpc.health.v1.Health/Check", json!({}), EVERYBODY),

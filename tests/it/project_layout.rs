@@ -23,6 +23,7 @@ fn crate_dependencies_follow_the_layering() {
         ("dialer", &["certificates"]),
         ("timespec", &[]),
         ("majority", &[]),
+        ("sizing", &["proto"]),
         ("storage", &["etcd_types", "raft_types"]),
         ("transport", &[]),
         ("mvcc", &["storage"]),
@@ -50,6 +51,7 @@ fn crate_dependencies_follow_the_layering() {
             &[
                 "etcd_types",
                 "majority",
+                "sizing",
                 "certificates",
                 "consensus",
                 "dialer",
@@ -73,6 +75,7 @@ fn crate_dependencies_follow_the_layering() {
                 "dialer",
                 "etcd_types",
                 "majority",
+                "sizing",
                 "provision-base",
                 "timespec",
                 "proto",

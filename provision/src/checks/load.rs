@@ -3,20 +3,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use hyper::Method;
-
 use super::ports::established;
-use crate::client::net::{HttpEndpoint, HttpRequest};
+use crate::client::{MemberAddress, MemberMetrics};
 use crate::clock;
 use crate::config::{ByteSize, HttpUrl};
 
 /// Time between the two samples that give the current rate.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Timeout for reading the member's metrics. It is short, because the member runs on this host.
-const SCRAPE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The size limit of a `/metrics` response, which normally has about 100 KiB.
-const PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// The load of a running member.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -31,61 +24,25 @@ pub(crate) struct MemberLoad {
 /// Queries the member at `address`, whose clients use `client_port`. Returns `None` if no member responds, as before
 /// the first start.
 pub(crate) fn load(address: &HttpUrl, client_port: u16, proc: &Path) -> Option<MemberLoad> {
-    let first = scrape(address)?;
+    let address = MemberAddress::at(address.clone(), None);
+    let calls_before = MemberMetrics::scrape(&address).handled_calls()?;
     let start_time = clock::now();
     std::thread::sleep(SAMPLE_INTERVAL);
-    let second = scrape(address)?;
-    let seconds = start_time.elapsed().as_secs_f64();
-    let now = clock::unix_time().as_secs_f64();
-    Some(load_from_samples(
-        &first,
-        &second,
-        seconds,
-        now,
-        established(proc, client_port),
-    ))
+    let metrics = MemberMetrics::scrape(&address);
+
+    let started = metrics.process_start_time();
+    let uptime = started.and_then(|started| clock::unix_seconds().checked_sub(started));
+    Some(MemberLoad {
+        clients: established(proc, client_port),
+        requests_per_second: request_rate([calls_before, metrics.handled_calls()?], start_time.elapsed(), uptime),
+        in_use: metrics.in_use()?,
+    })
 }
 
-fn scrape(url: &HttpUrl) -> Option<String> {
-    let request = HttpRequest {
-        method: &Method::GET,
-        path: "/metrics",
-        header: None,
-        body: "",
-        timeout: SCRAPE_TIMEOUT,
-        bytes_max: PAGE_BYTES_MAX,
-    };
-    let response = HttpEndpoint::from_url(url, None).execute(&request).ok()?;
-    (response.status == 200).then_some(response.body)
-}
-
-fn load_from_samples(first: &str, second: &str, seconds: f64, now: f64, clients: usize) -> MemberLoad {
-    let requests = |page| sum(page, "grpc_server_handled_total");
-    let current_rate = (requests(second) - requests(first)) / seconds.max(f64::MIN_POSITIVE);
-    let started = sum(second, "process_start_time_seconds");
-    let average_rate = if started > 0.0 && now > started {
-        requests(second) / (now - started)
-    } else {
-        0.0
-    };
-    let in_use = sum(second, "etcd_mvcc_db_total_size_in_use_in_bytes");
-    MemberLoad {
-        clients,
-        requests_per_second: current_rate.max(average_rate),
-        in_use: ByteSize::from_bytes(in_use.max(0.0) as u64),
-    }
-}
-
-/// The sum of all series of a metric.
-fn sum(page: &str, metric: &str) -> f64 {
-    let value = |line: &str| -> Option<f64> {
-        let rest = line.strip_prefix(metric)?;
-        if !rest.starts_with(['{', ' ']) {
-            return None;
-        }
-        rest.rsplit(' ').next()?.parse().ok()
-    };
-    page.lines().filter_map(value).sum()
+/// `calls` are two counts that are `interval` apart. The seconds of `uptime` are unknown if the clock was set back.
+fn request_rate([before, after]: [f64; 2], interval: Duration, uptime: Option<u64>) -> f64 {
+    let average = uptime.map_or(0.0, |seconds| after / seconds.max(1) as f64);
+    average.max((after - before) / interval.as_secs_f64())
 }
 
 #[cfg(test)]
@@ -94,24 +51,10 @@ mod tests {
 
     #[test]
     fn load_is_the_larger_of_current_and_average_rate() {
-        let page = |handled: u32| {
-            format!(
-                "# TYPE grpc_server_handled_total counter\n\
-                 grpc_server_handled_total{{grpc_method=\"Put\"}} {handled}\n\
-                 grpc_server_handled_total{{grpc_method=\"Range\"}} 100\n\
-                 grpc_server_handled_total_other 5\n\
-                 process_start_time_seconds 1000\n\
-                 etcd_mvcc_db_total_size_in_use_in_bytes 1048576\n"
-            )
-        };
-        let load = load_from_samples(&page(900), &page(920), 2.0, 1100.0, 7);
-        assert!((load.requests_per_second - 10.2).abs() < 1e-9, "{load:?}");
-        assert_eq!((load.clients, load.in_use), (7, ByteSize::from_mib(1)));
-        let load = load_from_samples(&page(0), &page(920), 1.0, 1100.0, 7);
-        assert!((load.requests_per_second - 920.0).abs() < 1e-9, "{load:?}");
-        // If the clock shows a time before the member's start, no average since the start can be computed.
-        let load = load_from_samples(&page(0), &page(0), 1.0, 10.0, 0);
-        assert!(load.requests_per_second.abs() < 1e-9);
+        let interval = Duration::from_secs(2);
+        assert_eq!(request_rate([1000.0, 1020.0], interval, Some(51)), 20.0);
+        assert_eq!(request_rate([100.0, 1020.0], interval, Some(51)), 460.0);
+        assert_eq!(request_rate([100.0, 100.0], interval, None), 0.0);
     }
 
     #[test]

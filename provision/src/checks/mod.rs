@@ -28,14 +28,12 @@ pub(crate) use crate::host::clock::sync::{ClockSync, clock_offset, clock_sync};
 pub(crate) use baseline::baseline;
 pub(crate) use data::{DataState, data_state, database_size, divergence, has_data};
 pub(crate) use deployment::{CheckPreview, DeploymentChecks};
-pub(crate) use evaluate::{
-    QUOTA_ADVISED_MAX, QUOTA_CHECKS, QuotaChange, class_for_requests, evaluate, fitting_quota, is_quota_too_low,
-    sufficient_quota,
-};
+pub(crate) use evaluate::{QUOTA_CHECKS, QuotaChange, evaluate};
 pub(crate) use finding::{Finding, FindingEvent, Verdict, describe_result};
 pub(crate) use fix::{Fix, apply_fixes, fixes, recorded_fixes, undo_fixes};
 pub(crate) use measure::{OtherMembers, measure, measure_again, measure_machine, taken_port};
-pub(crate) use report::{BaselineChoice, newest_report, print, save_report};
+pub(crate) use ports::established;
+pub(crate) use report::{BaselineChoice, last_sync_rate, newest_report, print, save_report};
 
 provision_base::command_results! {
     command::CheckSummary => ["check"],

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::finding::{Finding, Verdict};
-use crate::config::Profile;
+use crate::config::{CheckId, Profile};
 use crate::host::{HostError, Ownership, file_error, replace_file};
 use crate::output::{BRIEF_DETAIL_WIDTH, Output, StepStatus, wrap_text};
 use crate::{clock, paths};
@@ -184,12 +184,32 @@ pub(crate) fn newest_report(dir: &Path) -> Result<Option<SavedReport>, HostError
     if !dir.exists() {
         return Ok(None);
     }
-    let Some(path) = reports(dir)?.pop() else {
+    reports(dir)?.last().map(|path| read_report(path)).transpose()
+}
+
+/// The synced writes per second, from the newest report in `dir` that has measured them.
+///
+/// # Errors
+/// When a report cannot be read or is damaged.
+pub(crate) fn last_sync_rate(dir: &Path) -> Result<Option<f64>, HostError> {
+    if !dir.exists() {
         return Ok(None);
-    };
-    std::fs::read(&path)
+    }
+    for path in reports(dir)?.iter().rev() {
+        let findings = read_report(path)?.findings;
+        let finding = findings
+            .iter()
+            .find(|found| found.check == CheckId::DiskFsyncIops.name());
+        if let Some(rate) = finding.and_then(|found| found.numbers["per_second"].as_f64()) {
+            return Ok(Some(rate));
+        }
+    }
+    Ok(None)
+}
+
+fn read_report(path: &Path) -> Result<SavedReport, HostError> {
+    std::fs::read(path)
         .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
-        .map(Some)
         .map_err(file_error("read", path.display()))
 }
 

@@ -21,6 +21,7 @@ const MAIN: [Group; 4] = [
         "Setup commands",
         &[
             "init-config",
+            "size",
             "bootstrap",
             "deploy",
             "adopt",
@@ -119,7 +120,7 @@ mod tests {
             .map(clap::Command::get_name)
             .collect();
         let mut grouped = MAIN.map(|(_, names)| names).concat();
-        assert!(grouped.len() <= 19, "the main help must stay short");
+        assert!(grouped.len() <= 20, "the main help must stay short");
         grouped.extend(FURTHER.map(|(_, names)| names).concat());
         visible.sort_unstable();
         grouped.sort_unstable();

@@ -44,6 +44,7 @@ use crate::pki::commands::token;
 use crate::recovery::commands::{recover, restore};
 use crate::remote::SHORT_LIMIT;
 use crate::setup::commands::{apply, bootstrap, plan, reload, render, retry_start};
+use crate::size::commands as size;
 use crate::status::commands::{console, greet, members, metrics, report, status, status_unit};
 
 provision_base::command_results! {
@@ -75,6 +76,8 @@ struct CommandLine {
 enum Command {
     /// Print a commented configuration with the defaults of a profile, or the file of a whole cluster
     InitConfig(starter::StarterArguments),
+    /// Measure the load, and print the quota, the compaction and the machine that it needs
+    Size(size::SizeArguments),
     /// Set up or change a whole cluster over ssh, from one file
     Deploy(deploy::DeployArguments),
     /// Stop and disable a whole cluster over ssh, and make a last backup with every acknowledged write
@@ -246,6 +249,7 @@ fn execute(
     invocation.mention_ignored_edits(global, output);
     match &line.command {
         Command::InitConfig(arguments) => init_config::run(global, arguments, output),
+        Command::Size(arguments) => size::run(global, arguments, output),
         Command::Deploy(arguments) if let Some(what) = &arguments.restore => {
             restore::run_on_cluster(arguments, what, output)
         }

@@ -11,9 +11,9 @@ use crate::exit_code::Exit;
 use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
 use crate::output::Output;
 use crate::remote::request::{Envelope, Failure, Handler, Outcome, Settings};
-use crate::{deploy, recovery, version};
+use crate::{deploy, recovery, size, version};
 
-pub(super) const HANDLERS: [&[Handler]; 2] = [deploy::requests::HANDLERS, recovery::HANDLERS];
+pub(super) const HANDLERS: [&[Handler]; 3] = [deploy::requests::HANDLERS, size::HANDLERS, recovery::HANDLERS];
 
 #[derive(Debug, Args)]
 pub(super) struct RequestArguments {

@@ -11,7 +11,7 @@ use crate::cluster_file::seed::RawSettings;
 use crate::config::RawSpec;
 
 /// The compiler warns about a feature's list that is missing here.
-const RESULT_TYPES: [&[ResultType]; 14] = [
+const RESULT_TYPES: [&[ResultType]; 15] = [
     crate::adoption::RESULT_TYPES,
     crate::appliance::RESULT_TYPES,
     crate::backup::RESULT_TYPES,
@@ -25,6 +25,7 @@ const RESULT_TYPES: [&[ResultType]; 14] = [
     crate::pki::RESULT_TYPES,
     crate::recovery::RESULT_TYPES,
     crate::setup::RESULT_TYPES,
+    crate::size::RESULT_TYPES,
     crate::status::RESULT_TYPES,
 ];
 

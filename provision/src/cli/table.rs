@@ -20,6 +20,7 @@ pub(super) const COMMANDS: &[Properties] = &[
     // It unpacks the package on the hosts, to read their settings with it.
     row("init-config --import", Hosts).profile().locks(&[Deploy]),
     row("init-config", Nothing).profile(),
+    row("size", Nothing).reads(Applied).cluster(Own),
     row("render", CallerFiles).reads(Edited).root().cluster(Own),
     row("plan", Nothing).reads(Edited).root(),
     row("apply", Hosts).reads(Edited).root().plan(Pending).locks(IN_TURN),

@@ -8,6 +8,7 @@ use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, DefragmentRequest, SnapshotRequest, StatusRequest, alarm_request};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint};
 
 use super::{MemberAddress, TlsError, health};
@@ -17,6 +18,7 @@ use crate::config::{ByteSize, ClusterId, MemberId};
 
 pub(crate) mod access;
 mod hash;
+mod load;
 mod log;
 mod queries;
 pub(crate) mod socket;
@@ -42,6 +44,8 @@ pub(crate) struct MemberClient {
     url: String,
     /// Timeout for read-only calls.
     read_timeout: Duration,
+    /// The token of [`MemberClient::log_in`].
+    token: Option<AsciiMetadataValue>,
 }
 
 /// The status that a member reports.
@@ -85,7 +89,7 @@ pub(crate) enum MemberError {
     Tls(#[from] TlsError),
     #[error("no member responds at {url}: {cause}")]
     Unreachable { url: String, cause: String, reason: Reason },
-    #[error("{call} at {url} was rejected: {message} ({code})")]
+    #[error("{call} at {url} {}: {message} ({code})", if *.code == tonic::Code::Unknown { "has failed" } else { "was rejected" })]
     Refused {
         call: &'static str,
         url: String,
@@ -114,17 +118,27 @@ impl Failure for MemberError {
     }
 }
 
-impl From<MemberError> for NoResponse {
-    fn from(error: MemberError) -> NoResponse {
+impl MemberError {
+    /// Whether the member wants a user, or another one.
+    pub(crate) fn is_unauthorized(&self) -> bool {
         use tonic::Code::{InvalidArgument, PermissionDenied, Unauthenticated};
 
-        let reason = match &error {
-            MemberError::Unreachable { reason, .. } => *reason,
-            MemberError::Tls(_) => Reason::Certificate,
+        matches!(
+            self,
             MemberError::Refused {
                 code: Unauthenticated | PermissionDenied | InvalidArgument,
                 ..
-            } => Reason::Unauthorized,
+            }
+        )
+    }
+}
+
+impl From<MemberError> for NoResponse {
+    fn from(error: MemberError) -> NoResponse {
+        let reason = match &error {
+            MemberError::Unreachable { reason, .. } => *reason,
+            MemberError::Tls(_) => Reason::Certificate,
+            _ if error.is_unauthorized() => Reason::Unauthorized,
             _ => Reason::Unresponsive,
         };
         reason.with(error)
@@ -248,6 +262,7 @@ impl MemberClient {
             address: address.cloned(),
             url,
             read_timeout: READ_TIMEOUT,
+            token: None,
         })
     }
 
@@ -259,7 +274,7 @@ impl MemberClient {
     /// Requests the member's status.
     pub(crate) fn status(&mut self) -> Result<MemberStatus, MemberError> {
         let mut maintenance = self.maintenance();
-        let call = maintenance.status(StatusRequest {});
+        let call = maintenance.status(self.request(StatusRequest {}));
         let response = self.call("Maintenance.Status", self.read_timeout, call)?;
         let header = response.header.unwrap_or_default();
         Ok(MemberStatus {
@@ -324,6 +339,15 @@ impl MemberClient {
             Ok(tonic::Response::new(Ok(())))
         };
         Ok(self.call(CALL, timeout, streaming)??)
+    }
+
+    /// The request with the token, if this client has logged in.
+    fn request<T>(&self, message: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("token", token.clone());
+        }
+        request
     }
 
     /// The connection, for clients of the other gRPC services.

@@ -1,4 +1,5 @@
-//! What only a member's metrics tell: whether its disk is slow, when it last reclaimed space, and when it has started.
+//! What only a member's metrics tell: whether its disk is slow, when it last reclaimed space, when it has started, and
+//! how many calls it has served.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::MemberAddress;
 use super::http_get::http_get_limited;
+use crate::config::ByteSize;
 
 const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size limit of a `/metrics` response, which normally has about 100 KiB.
@@ -89,13 +91,39 @@ impl MemberMetrics {
         self.sample::<f64>("process_start_time_seconds").map(|time| time as u64)
     }
 
+    /// The completed gRPC calls since the member's start.
+    pub(crate) fn handled_calls(&self) -> Option<f64> {
+        self.samples::<f64>("grpc_server_handled_total")
+            .reduce(|sum, calls| sum + calls)
+    }
+
+    pub(crate) fn in_use(&self) -> Option<ByteSize> {
+        self.size("etcd_mvcc_db_total_size_in_use_in_bytes")
+    }
+
+    pub(crate) fn quota(&self) -> Option<ByteSize> {
+        self.size("etcd_server_quota_backend_bytes")
+    }
+
+    fn size(&self, name: &str) -> Option<ByteSize> {
+        self.sample::<f64>(name).map(|bytes| ByteSize::from_bytes(bytes as u64))
+    }
+
     fn value(&self, name: &str) -> Option<u64> {
         self.sample(name)
     }
 
     fn sample<T: FromStr>(&self, name: &str) -> Option<T> {
-        let mut samples = self.page.as_ref()?.lines().filter_map(|line| line.strip_prefix(name));
-        samples.find_map(|rest| rest.strip_prefix(' ')?.parse().ok())
+        self.samples(name).next()
+    }
+
+    /// The values of all series of a metric.
+    fn samples<T: FromStr>(&self, name: &str) -> impl Iterator<Item = T> {
+        let lines = self.page.iter().flat_map(|page| page.lines());
+        let series = lines.filter_map(move |line| line.strip_prefix(name));
+        series
+            .filter(|rest| rest.starts_with(['{', ' ']))
+            .filter_map(|rest| rest.rsplit(' ').next()?.parse().ok())
     }
 }
 
@@ -109,6 +137,16 @@ mod tests {
         MemberMetrics {
             page: Some(page.to_owned()),
         }
+    }
+
+    #[test]
+    fn handled_calls_are_summed_over_all_series() {
+        let page = "# TYPE grpc_server_handled_total counter\n\
+                    grpc_server_handled_total{grpc_method=\"Put\"} 9e+02\n\
+                    grpc_server_handled_total{grpc_method=\"Range\"} 100\n\
+                    grpc_server_handled_total_other 5\n";
+        assert_eq!(metrics(page).handled_calls(), Some(1000.0));
+        assert_eq!(metrics(ETCD_PAGE).handled_calls(), None);
     }
 
     #[test]

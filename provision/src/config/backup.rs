@@ -41,6 +41,29 @@ pub(crate) struct Retention {
     pub(crate) weekly: u32,
 }
 
+impl Backup {
+    /// The number of backups that the retention keeps in the long run.
+    pub(crate) fn kept_count(&self) -> u64 {
+        const HOUR: u64 = 60;
+        const DAY: u64 = 24 * HOUR;
+        if !self.enabled {
+            return 0;
+        }
+
+        // Only periods with a backup count. A class adds backups where it reaches further back than the shorter ones.
+        let interval = self.on_calendar.shortest_interval_minutes().unwrap_or(DAY);
+        let Retention { hourly, daily, weekly } = self.retention;
+        let (mut count, mut reach) = (0, 0);
+        for (periods, minutes) in [(hourly, HOUR), (daily, DAY), (weekly, 7 * DAY)] {
+            let step = minutes.max(interval);
+            let class_reach = u64::from(periods) * step;
+            count += class_reach.saturating_sub(reach).div_ceil(step);
+            reach = reach.max(class_reach);
+        }
+        count
+    }
+}
+
 pub(super) fn check_backup(raw: &RawBackup, data_dir: &AbsolutePath, validator: &mut Validator<'_>) -> Backup {
     let dir = check_service_dir("backup.dir", raw.dir.as_ref(), validator)
         .unwrap_or_else(|| AbsolutePath::from_static(paths::BACKUP_DIR));

@@ -69,7 +69,7 @@ impl Calendar {
             .any(|date| schedule.selects_year(date.year()) && schedule.selects(date))
     }
 
-    fn shortest_interval_minutes(&self) -> Option<u64> {
+    pub(super) fn shortest_interval_minutes(&self) -> Option<u64> {
         let schedule = Schedule::parse(&self.0)?;
         let shortest_gap = |values: &[u64]| values.windows(2).map(|pair| pair[1] - pair[0]).min();
         let minutes = schedule.minutes_of_day();

@@ -78,7 +78,7 @@ pub(crate) use server::{CLIENT_HTTP_URLS, LOG_OUTPUTS, log_files};
 pub(crate) use server_flags::{FlagUnit, SERVER_FLAGS, flag_of_variable, is_unreserved_flag, setting_of_flag};
 pub(crate) use service_dir::is_system_dir;
 pub(crate) use ssh_key::SshPublicKey;
-pub(crate) use storage::{Compaction, QUOTA_DEFAULT, QUOTA_MIN};
+pub(crate) use storage::{Compaction, QUOTA_DEFAULT, QUOTA_MIN, RETENTION_DEFAULT};
 pub(crate) use time_span::TimeSpan;
 pub(crate) use timing::{FAST_ELECTION, FAST_HEARTBEAT};
 pub(crate) use tls::{

@@ -31,7 +31,7 @@ pub(crate) enum Profile {
 }
 
 /// The load that a host is intended for, in the classes of etcd's hardware guide.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LoadClass {
     Small,

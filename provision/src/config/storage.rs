@@ -6,6 +6,8 @@ use super::spanned::Spanned;
 use super::{ByteSize, TimeSpan};
 
 pub(crate) const QUOTA_DEFAULT: ByteSize = ByteSize::from_gib(2);
+/// The history that the default compaction keeps.
+pub(crate) const RETENTION_DEFAULT: TimeSpan = TimeSpan::from_hours(1);
 /// Smallest useful quota: the database file grows in steps of this size.
 pub(crate) const QUOTA_MIN: ByteSize = ByteSize::from_mib(16);
 
@@ -35,7 +37,7 @@ pub(super) fn check_storage(raw: &RawStorage, validator: &mut Validator<'_>) -> 
 }
 
 fn check_compaction(raw: Option<&Spanned<RawCompaction>>, validator: &mut Validator<'_>) -> Compaction {
-    let default = Compaction::Periodic(TimeSpan::from_hours(1));
+    let default = Compaction::Periodic(RETENTION_DEFAULT);
     let Some(raw) = raw else { return default };
     let span = Some(raw.span());
     let raw = raw.get_ref();
@@ -46,7 +48,7 @@ fn check_compaction(raw: Option<&Spanned<RawCompaction>>, validator: &mut Valida
     };
     match (mode, raw.retention, raw.revisions) {
         (CompactionMode::Periodic, retention, None) => {
-            let retention = retention.unwrap_or(TimeSpan::from_hours(1));
+            let retention = retention.unwrap_or(RETENTION_DEFAULT);
             if retention.as_millis() == 0 {
                 return refuse("retention must not be zero; to keep all history write mode = \"off\"");
             }

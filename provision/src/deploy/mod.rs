@@ -19,7 +19,6 @@ pub(crate) mod execute;
 mod generated;
 mod going_back;
 mod image_defaults;
-mod kubernetes_size;
 mod monitoring;
 pub(crate) mod observe;
 pub(crate) mod plan;

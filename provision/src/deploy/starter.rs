@@ -7,12 +7,12 @@ use std::str::FromStr;
 
 use toml::{Table, Value};
 
-use super::kubernetes_size::KubernetesSize;
 use super::observe::PresentConfig;
 use crate::cluster_file::history::Deployment;
 use crate::cluster_file::settings::{Key, Settings};
 use crate::cluster_file::{DERIVED_KEYS, listeners};
 use crate::config::{ClientEntry, FAST_ELECTION, FAST_HEARTBEAT, Host, HttpUrl, Profile, Spec};
+use crate::desired::sizing::KubernetesNodes;
 
 /// `[NAME=][USER@]ADDRESS[:SSH_PORT]` on the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,9 +108,10 @@ impl Starter {
     }
 
     /// Sets the quota, and the load against which the hosts are checked.
-    pub(crate) fn size_for(&mut self, size: KubernetesSize) {
-        self.shared.set("storage.quota", size.quota().to_string());
-        self.shared.set("preflight.load", size.load().to_string());
+    pub(crate) fn size_for(&mut self, nodes: KubernetesNodes) {
+        let advice = nodes.workload().advise(1.0);
+        self.shared.set("storage.quota", advice.quota.to_string());
+        self.shared.set("preflight.load", advice.class.load.to_string());
     }
 
     /// Takes the names and settings of the hosts that have a member. Settings that all of these have are shared.

@@ -1,12 +1,14 @@
 //! What a host should have. Everything here follows from a checked spec, and does no I/O.
 //!
 //! The [`DesiredState`] lists the files, directories and units of a host, and [`render`] makes the content of the files.
-//! [`jobs`] has the scheduled jobs, and [`space`] divides a disk between them and the server.
+//! [`jobs`] has the scheduled jobs, and [`space`] divides a disk between them and the server. [`self::sizing`] says
+//! how large a host must be.
 
 mod dirs;
 pub(crate) mod jobs;
 mod packaged;
 pub(crate) mod render;
+pub(crate) mod sizing;
 pub(crate) mod space;
 pub(crate) mod state;
 

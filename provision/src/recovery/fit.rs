@@ -11,9 +11,9 @@ use serde_json::json;
 
 use super::decision::{Decision, Way};
 use super::request::Goal;
-use crate::checks::{is_quota_too_low, sufficient_quota};
 use crate::command::{CommandError, Hint};
 use crate::config::ByteSize;
+use crate::desired::sizing::{is_quota_too_low, sufficient_quota};
 use crate::diagnosis::Situation;
 use crate::host::records::deployed;
 use crate::output::{Output, StepStatus};

@@ -7,13 +7,14 @@ use prost::Message;
 use prost_types::FileDescriptorSet;
 use protox::prost_reflect::{DescriptorPool, MethodDescriptor, Value};
 
-const FILES: [&str; 14] = [
+const FILES: [&str; 15] = [
     "auth.proto",
     "election.proto",
     "health.proto",
     "kv.proto",
     "lease.proto",
     "level.proto",
+    "load.proto",
     "lock.proto",
     "membership.proto",
     "past.proto",

@@ -1,10 +1,13 @@
-//! The `Space` service: database usage by key prefix.
+//! The `Space` service: database usage by key prefix, and over time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mvcc::{MvccError, Revision};
-use proto::holdfastpb::{SpaceUsage, SpaceUsageRequest, SpaceUsageResponse, SpaceWriter, space_server};
+use proto::holdfastpb::{
+    SpaceForecastRequest, SpaceForecastResponse, SpaceLoadRequest, SpaceLoadResponse, SpaceUsage, SpaceUsageRequest,
+    SpaceUsageResponse, SpaceWriter, space_server,
+};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, async_trait};
 
@@ -12,6 +15,7 @@ use crate::handle::credentials::Credentials;
 use crate::handle::local_member::LocalMember;
 use crate::handle::status::run_blocking;
 use crate::rpc::prefix::prefix_range;
+use crate::tasks::load_samples;
 use crate::telemetry::usage::{KeyUsage, ScanOptions, UsageByPrefix, directory, total};
 use crate::threads::views::AppliedState;
 
@@ -96,6 +100,33 @@ impl space_server::Space for SpaceService {
                 .iter()
                 .map(|(prefix, sum)| to_wire(prefix, *sum))
                 .collect(),
+        }))
+    }
+
+    async fn load(&self, request: Request<SpaceLoadRequest>) -> Result<Response<SpaceLoadResponse>, Status> {
+        self.member.caller(&request)?.require_root(&self.member.state())?;
+        let _permit = self
+            .scan_permits
+            .acquire()
+            .await
+            .expect("the semaphore is never closed");
+        load_samples::take_sample(&self.member).await?;
+        Ok(Response::new(SpaceLoadResponse {
+            load: Some(load_samples::record(&self.member).await?),
+            header: self.member.header_of(&self.member.state()),
+        }))
+    }
+
+    async fn forecast(
+        &self,
+        request: Request<SpaceForecastRequest>,
+    ) -> Result<Response<SpaceForecastResponse>, Status> {
+        self.member.caller(&request)?.require_user(&self.member.state())?;
+        let forecast = sizing::forecast(&load_samples::record(&self.member).await?);
+        Ok(Response::new(SpaceForecastResponse {
+            header: self.member.header_of(&self.member.state()),
+            text: forecast.to_string(),
+            seconds_left: forecast.seconds_left(),
         }))
     }
 }

@@ -31,6 +31,7 @@ use crate::peer::{PeerClient, Transport};
 use crate::revision_log::RevisionLog;
 use crate::rpc::response_memory::{MemoryPermit, ResponseMemory};
 use crate::space::SpaceGuard;
+use crate::space::load_log::LoadLog;
 use crate::sys::clock;
 use crate::sys::memory_budget::MemoryBudget;
 use crate::sys::read_pool::ReadPools;
@@ -145,6 +146,7 @@ pub(crate) struct LocalMember {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) revision_log: Arc<RevisionLog>,
     pub(crate) space: Arc<SpaceGuard>,
+    pub(crate) load_log: LoadLog,
     pub(crate) watcher_memory: MemoryBudget,
     pub(crate) scrub: ScrubState,
     pub(crate) stopping: AtomicBool,

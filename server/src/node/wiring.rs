@@ -30,6 +30,7 @@ use crate::revision_log::stamp::Stamper;
 use crate::revision_log::{RecoveredPosition, RevisionLog};
 use crate::rpc::response_memory::ResponseMemory;
 use crate::space::SpaceGuard;
+use crate::space::load_log::LoadLog;
 use crate::startup::data_dir::{DataDirPaths, data_paths};
 use crate::startup::start_error::StartError;
 use crate::sys::memory_budget::MemoryBudget;
@@ -359,6 +360,7 @@ impl<'c> Wiring<'c> {
             metrics: self.metrics,
             revision_log: self.revision_log,
             space: self.space,
+            load_log: LoadLog::open(self.disk.clone(), &self.paths.data),
             settings: tokio::sync::watch::Sender::new(ReloadableSettings::of(self.config)),
             watcher_memory: MemoryBudget::new("watchers", memory::watcher_bytes()),
             scrub: ScrubState::new(copy_marker, origin),

@@ -6,6 +6,7 @@
 mod budgets;
 mod directories;
 mod essential_keys;
+pub(crate) mod load_log;
 #[cfg(test)]
 mod model_tests;
 mod put_effect;

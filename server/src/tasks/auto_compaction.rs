@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use mvcc::Revision;
 use proto::etcdserverpb::CompactionRequest;
+use sizing::{PERIODIC_INTERVAL_MAX, REVISION_INTERVAL};
 use tonic::Code;
 
 use crate::config::AutoCompaction;
@@ -19,10 +20,6 @@ use crate::handle::caller::Caller;
 use crate::handle::local_member::LocalMember;
 use crate::sys::clock;
 
-const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
-/// Longest interval between two compactions in `periodic` mode. If the period is shorter, the interval equals the
-/// period.
-const PERIODIC_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
 /// How many times per interval the revision is sampled.
 const SAMPLES_PER_INTERVAL: u32 = 10;
 

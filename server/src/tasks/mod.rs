@@ -7,6 +7,7 @@ pub(crate) mod cluster_version;
 pub(crate) mod corruption;
 pub(crate) mod last_reclaim;
 pub(crate) mod lease_expiry;
+pub(crate) mod load_samples;
 pub(crate) mod member_attributes;
 pub(crate) mod prefix_metrics;
 pub(crate) mod publish;

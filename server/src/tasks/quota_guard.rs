@@ -12,6 +12,7 @@ use proto::holdfastpb::{FillingPrefix, QuotaRecord};
 use tonic::Status;
 
 use super::auto_compaction;
+use super::load_samples::kubernetes_interval;
 use crate::config::{AutoCompaction, ReloadableSettings};
 use crate::handle::local_member::LocalMember;
 use crate::handle::status::run_blocking;
@@ -137,14 +138,8 @@ async fn expire_records(member: &LocalMember) {
 /// less. `None` if there are none, because clients may then rely on the whole history.
 fn horizon(member: &LocalMember, view: &View, regular: AutoCompaction, min_history: Duration) -> Option<Revision> {
     let kubernetes = last_kubernetes_compaction(view);
-    let kept_by_kubernetes = kubernetes.as_ref().filter(|it| it.start().0 > 0).and_then(|revisions| {
-        let mut reader = member.revision_log.reader();
-        let mut second = |revision: &Revision| Some(reader.get(revision.0).ok()?.time?.second);
-        let (first, last) = (second(revisions.start())?, second(revisions.end())?);
-        let seconds = last.checked_sub(first).filter(|seconds| *seconds > 0)?;
-        // Both times are rounded, and `revision_before` adds a second.
-        Some(Duration::from_secs(seconds.saturating_sub(2)))
-    });
+    // Both of its times are rounded, and `revision_before` adds a second.
+    let kept_by_kubernetes = kubernetes_interval(member, view).map(|kept| kept.saturating_sub(Duration::from_secs(2)));
     let kept = min_history.min(kept_by_kubernetes.unwrap_or(Duration::MAX));
     match regular {
         AutoCompaction::Off => kubernetes.and_then(|_| member.revision_before(kept)),

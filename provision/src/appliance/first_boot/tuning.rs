@@ -6,6 +6,7 @@ use super::{default_clients, earlier_store};
 use crate::checks::preflight::{FixMode, run_fixes};
 use crate::command::{CommandError, Failure};
 use crate::config::{ByteSize, Cluster};
+use crate::desired::sizing::fitting_quota;
 use crate::host::{Host, HostError, RealHost, attach_data_disk, remove_if_present};
 use crate::invocation::arguments::GlobalArguments;
 use crate::invocation::prepare::{Configuration, WhenMissing, configuration, lock_host};
@@ -59,7 +60,7 @@ pub(super) fn tune(global: &GlobalArguments, output: &Output) -> Result<(), Comm
         ));
     }
     if is_quota_open(&configuration) {
-        let quota = checks::fitting_quota(&measured, spec);
+        let quota = fitting_quota(measured.machine.memory, measured.space.as_ref().ok(), spec);
         write(&quota_path(), &quota_layer(quota), 0o644)?;
         output.progress(&format!(
             "The quota for this machine is {quota}; to change it, set storage.quota in {}",

@@ -9,13 +9,9 @@ use crate::checks::machine::Virtualization;
 use crate::checks::measure::Measurements;
 use crate::checks::ports::{Port, PortUse};
 use crate::config::{ByteSize, CheckId, Spec};
+use crate::desired::sizing::{MemoryBasis, MemoryNeed, QUOTA_ADVISED_MAX};
 use crate::host::clock::sync::ClockSync;
 
-/// Memory that a member and its host need in addition to the database.
-pub(super) const MEMORY_SPARE: ByteSize = ByteSize::from_gib(1);
-/// A machine with 2 GiB reports less, because the firmware and the kernel reserve some.
-pub(super) const MEMORY_MIN: ByteSize = ByteSize::from_mib(1792);
-pub(crate) const QUOTA_ADVISED_MAX: ByteSize = ByteSize::from_gib(16);
 const NOFILE_OK: u64 = 65_536;
 const NOFILE_MIN: u64 = 4_096;
 /// Governors that keep a CPU slow while work is waiting.
@@ -25,30 +21,14 @@ const KERNEL_MIN: (u32, u32) = (4, 19);
 
 pub(super) fn memory(spec: &Spec, measured: &Measurements) -> Finding {
     let id = CheckId::MemoryTotal;
-    // The key index and the buffers grow with the database.
-    let spare = MEMORY_SPARE.max(ByteSize::from_bytes(spec.quota.bytes() / 8));
-    // The reserve is for emergencies, so it may take half of that spare memory.
-    let with_reserve = spec.database_limit().plus(ByteSize::from_bytes(spare.bytes() / 2));
-    let good = MEMORY_MIN.max(spec.quota.plus(spare)).max(with_reserve);
-    let threshold = format!(
-        "{} ({}), fails below half the quota",
-        good.rounded(),
-        if good == MEMORY_MIN {
-            "a machine with 2 GiB"
-        } else if good > spec.quota.plus(spare) {
-            "the quota, its reserve and the index"
-        } else if spare == MEMORY_SPARE {
-            "the quota plus 1 GiB"
-        } else {
-            "the quota plus an eighth"
-        }
-    );
+    let MemoryNeed { size: good, basis } = MemoryNeed::of(spec);
+    let threshold = format!("{} ({}), fails below half the quota", good.rounded(), basis.describe());
     let Some(memory) = measured.machine.memory else {
         return unknown(id, &threshold, "/proc/meminfo cannot be read");
     };
     let (verdict, advice) = if memory >= good {
         (Verdict::Ok, "")
-    } else if good == MEMORY_MIN && memory >= spec.quota {
+    } else if basis == MemoryBasis::SmallestMachine && memory >= spec.quota {
         (Verdict::Warn, "add memory: this is only enough for a small load")
     } else if memory >= ByteSize::from_bytes(spec.quota.bytes() / 2) {
         (

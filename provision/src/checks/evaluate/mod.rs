@@ -4,9 +4,10 @@ mod certificates;
 mod disk;
 mod machine;
 mod network;
-mod quota;
 mod quota_change;
 mod sizing;
+#[cfg(test)]
+mod sizing_tests;
 pub(crate) mod trend;
 mod updates;
 
@@ -16,11 +17,8 @@ use super::finding::{Finding, NOT_DETERMINED, Verdict};
 use super::measure::Measurements;
 use crate::config::{CheckId, Day, Profile, Spec};
 pub(in crate::checks) use disk::LOW_LATENCY_SCHEDULERS;
-pub(crate) use machine::QUOTA_ADVISED_MAX;
 pub(in crate::checks) use machine::SLOW_GOVERNORS;
-pub(crate) use quota::{fitting_quota, is_quota_too_low, sufficient_quota};
 pub(crate) use quota_change::{QUOTA_CHECKS, QuotaChange};
-pub(crate) use sizing::class_for_requests;
 
 /// The findings in the order of the report.
 pub(crate) fn evaluate(spec: &Spec, measured: &Measurements) -> Vec<Finding> {

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use super::evaluate_check;
 use crate::checks::finding::{Finding, Verdict};
 use crate::checks::measure::Measurements;
-use crate::config::{ByteSize, CheckId, Profile, Spec};
+use crate::config::{CheckId, Profile, Spec};
+use crate::desired::sizing::reported_memory_min;
 
 /// The checks that compare the quota with the machine.
 pub(crate) const QUOTA_CHECKS: [CheckId; 3] = [CheckId::Quota, CheckId::DiskFree, CheckId::MemoryTotal];
@@ -39,7 +40,7 @@ impl QuotaChange {
                 *finding = evaluate_check(finding.id, &strict, measured);
 
                 let is_about_memory = finding.id == CheckId::MemoryTotal && finding.verdict != Verdict::Skip;
-                let is_too_small = |memory| !holds_database(memory, spec.quota);
+                let is_too_small = |memory| memory < reported_memory_min(spec.quota);
                 if is_about_memory && measured.machine.memory.is_some_and(is_too_small) {
                     finding.verdict = Verdict::Fail;
                     finding.threshold = format!("at least the new quota of {}", spec.quota);
@@ -49,17 +50,13 @@ impl QuotaChange {
     }
 }
 
-/// A machine reports up to an eighth less than it has, because the firmware and the kernel reserve some.
-fn holds_database(memory: ByteSize, quota: ByteSize) -> bool {
-    memory.bytes() >= quota.bytes() / 8 * 7
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::evaluate;
     use super::super::tests::healthy_host;
     use super::QuotaChange::{Initial, Kept, Raised};
     use super::*;
+    use crate::config::ByteSize;
     use crate::desired::space::DiskUsage;
 
     /// `sizes` are the memory and the disk in MiB.

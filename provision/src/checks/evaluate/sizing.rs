@@ -1,67 +1,15 @@
-//! Whether the machine is large enough: etcd's load classes, and the machines that Holdfast needs for them.
-//!
-//! In the sustained benchmark, a member needs half a CPU and 100 MiB of heap for 3,000 writes a second. The size
-//! of the database does not decide the class, because `mem.total` already requires the memory for it.
+//! Whether the machine is large enough for its load.
 
 use serde_json::json;
 
 use super::disk::fsync_rate;
-use super::machine::MEMORY_MIN;
 use super::unknown;
 use crate::checks::finding::{Finding, Verdict};
 use crate::checks::fsync;
 use crate::checks::load::MemberLoad;
 use crate::checks::measure::Measurements;
-use crate::config::{ByteSize, CheckId, LoadClass, Spec};
-
-/// A load class: its limits, and the machine that it needs.
-struct SizingClass {
-    class: LoadClass,
-    clients_max: usize,
-    requests_max: f64,
-    cpus: usize,
-    /// The required memory. It is below the nominal size, because a machine sold with 8 GB reports less.
-    memory: ByteSize,
-    /// The required synced writes per second. A busy leader starts 250 rounds a second, and a disk that syncs less
-    /// often adds latency. The larger classes also need time for the commits of the database.
-    syncs: f64,
-}
-
-/// From small to large; the last one has no upper limit.
-const CLASSES: [SizingClass; 4] = [
-    SizingClass {
-        class: LoadClass::Small,
-        clients_max: 100,
-        requests_max: 200.0,
-        cpus: 2,
-        memory: MEMORY_MIN,
-        syncs: 150.0,
-    },
-    SizingClass {
-        class: LoadClass::Medium,
-        clients_max: 500,
-        requests_max: 1_000.0,
-        cpus: 2,
-        memory: MEMORY_MIN,
-        syncs: 250.0,
-    },
-    SizingClass {
-        class: LoadClass::Large,
-        clients_max: 1_500,
-        requests_max: 10_000.0,
-        cpus: 2,
-        memory: ByteSize::from_mib(3584),
-        syncs: 500.0,
-    },
-    SizingClass {
-        class: LoadClass::Xlarge,
-        clients_max: usize::MAX,
-        requests_max: f64::INFINITY,
-        cpus: 4,
-        memory: ByteSize::from_gib(7),
-        syncs: 1_000.0,
-    },
-];
+use crate::config::{CheckId, LoadClass, Spec};
+use crate::desired::sizing::MachineClass;
 
 pub(super) fn sizing(spec: &Spec, measured: &Measurements) -> Finding {
     const THRESHOLD: &str = "the machine's class is at least the load's class";
@@ -71,10 +19,7 @@ pub(super) fn sizing(spec: &Spec, measured: &Measurements) -> Finding {
     };
     let rounds = measured.fsync_rounds.as_deref().unwrap_or_default();
     let syncs = fsync::median(rounds).map(|round| fsync_rate(&round));
-    let supports = |class: &&SizingClass| {
-        cpus >= class.cpus && memory >= class.memory && syncs.is_none_or(|syncs| syncs >= class.syncs)
-    };
-    let supported = CLASSES.iter().rfind(supports).map(|class| class.class);
+    let supported = MachineClass::supported_by(cpus, memory, syncs).map(|class| class.load);
     let seen = measured.load.map(|load| load_class(&load));
     let wanted = spec.load.max(seen);
     let machine = supported.map_or("the machine is below class small".to_owned(), |class| {
@@ -99,20 +44,17 @@ pub(super) fn sizing(spec: &Spec, measured: &Measurements) -> Finding {
     } else {
         Verdict::Ok
     };
-    let advice = wanted
-        .filter(|_| is_small)
-        .and_then(|wanted| CLASSES.iter().find(|class| class.class == wanted))
-        .map(|class| {
-            format!(
-                "a load of class {} needs {} CPUs, {} and {:.0} synced writes/s; this host has {cpus}, {}{}",
-                class.class,
-                class.cpus,
-                class.memory.rounded(),
-                class.syncs,
-                memory.rounded(),
-                syncs.map(|syncs| format!(" and {syncs:.0}")).unwrap_or_default()
-            )
-        });
+    let advice = wanted.filter(|_| is_small).map(MachineClass::of).map(|class| {
+        format!(
+            "a load of class {} needs {} CPUs, {} and {:.0} synced writes/s; this host has {cpus}, {}{}",
+            class.load,
+            class.cpus,
+            class.memory.rounded(),
+            class.syncs,
+            memory.rounded(),
+            syncs.map(|syncs| format!(" and {syncs:.0}")).unwrap_or_default()
+        )
+    });
     Finding::new(id, verdict, format!("{machine}{load}"), THRESHOLD)
         .advice(advice.unwrap_or_default())
         .numbers(json!({
@@ -122,16 +64,7 @@ pub(super) fn sizing(spec: &Spec, measured: &Measurements) -> Finding {
 }
 
 fn load_class(load: &MemberLoad) -> LoadClass {
-    let by_clients = smallest_class(|class| load.clients <= class.clients_max);
-    by_clients.max(class_for_requests(load.requests_per_second))
-}
-
-pub(crate) fn class_for_requests(per_second: f64) -> LoadClass {
-    smallest_class(|class| per_second <= class.requests_max)
-}
-
-fn smallest_class(fits: impl Fn(&&SizingClass) -> bool) -> LoadClass {
-    CLASSES.iter().find(fits).map_or(LoadClass::Xlarge, |class| class.class)
+    MachineClass::for_load(load.clients, load.requests_per_second).load
 }
 
 #[cfg(test)]
@@ -141,6 +74,7 @@ mod tests {
     use super::super::tests::{check, check_with, finding_of};
     use super::*;
     use crate::checks::fsync::FsyncRound;
+    use crate::config::ByteSize;
 
     fn machine(cpus: usize, gib: u64, syncs: u32, load: Option<MemberLoad>) -> impl FnOnce(&mut Measurements) {
         move |measured| {

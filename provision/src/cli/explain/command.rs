@@ -16,9 +16,17 @@ use crate::output::{Output, wrap_text};
 /// Line width of an explanation.
 const WIDTH: usize = 88;
 
+/// The names that stand for a page of the manual, each with that page's own name and its text.
+const PAGES: [(&str, &str, &str); 3] = [
+    ("runbook", "runbook", RUNBOOK),
+    // An operator who has met the alarm looks it up by its name.
+    ("NOSPACE", "runbook", RUNBOOK),
+    ("sizing", "sizing", include_str!("../../../../docs/guides/sizing.md")),
+];
+
 #[derive(Debug, Args)]
 pub(crate) struct ExplainArguments {
-    /// A check (disk.fsync_p99), a setting (storage.quota), an exit code (2) or "runbook"; lists all if left out
+    /// A check (disk.fsync_p99), a setting (storage.quota), an exit code (2), "runbook" or "sizing"; lists all if left out
     name: Option<String>,
 }
 
@@ -43,16 +51,12 @@ pub(crate) fn run(arguments: &ExplainArguments, output: &Output) -> Result<Exit,
         }
         return Ok(Exit::Done);
     };
-    // An operator who has met the alarm looks it up by its name.
-    if ["runbook", "NOSPACE"]
-        .iter()
-        .any(|known| name.eq_ignore_ascii_case(known))
-    {
-        output.line(RUNBOOK.trim_end());
+    if let Some((_, kind, text)) = PAGES.iter().find(|(known, ..)| name.eq_ignore_ascii_case(known)) {
+        output.line(text.trim_end());
         output.result(ExplainedName {
-            name: "runbook".to_owned(),
-            kind: "runbook",
-            parts: BTreeMap::from([("Text", RUNBOOK.to_owned())]),
+            name: (*kind).to_owned(),
+            kind,
+            parts: BTreeMap::from([("Text", (*text).to_owned())]),
         });
         return Ok(Exit::Done);
     }

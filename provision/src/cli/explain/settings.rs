@@ -6,6 +6,9 @@ use crate::config::Profile;
 use crate::desired::{RenderError, render};
 use crate::host::records::deployed;
 
+/// The settings that `provision size` advises.
+const SIZED_SETTINGS: [&str; 3] = ["storage.quota", "storage.compaction", "preflight.load"];
+
 /// One key of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Setting {
@@ -48,15 +51,20 @@ pub(super) fn explanation(name: &str) -> Result<Option<Explanation>, RenderError
         } else {
             "default"
         };
+        let mut parts = vec![
+            ("purpose", setting.comment.clone()),
+            (heading, format!("{key} = {}", setting.value)),
+            ("where", location),
+            ("after a change", apply),
+        ];
+        if SIZED_SETTINGS.contains(&setting.name.as_str()) {
+            let text = "provision size advises a value from the measured load. For its rules, run: provision explain sizing";
+            parts.push(("how to choose", text.to_owned()));
+        }
         Explanation {
             name: setting.name.clone(),
             kind: "setting",
-            parts: vec![
-                ("purpose", setting.comment.clone()),
-                (heading, format!("{key} = {}", setting.value)),
-                ("where", location),
-                ("after a change", apply),
-            ],
+            parts,
         }
     }))
 }

@@ -7,13 +7,14 @@ use proto::etcdserverpb::RangeRequest;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::holdfastpb::SpaceUsageRequest;
 use proto::holdfastpb::space_client::SpaceClient;
+use proto::mvccpb::KeyValue;
 use tonic::Code;
 
 use super::{MemberClient, MemberError};
 use crate::config::ByteSize;
 
 /// The member reads its whole database.
-const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
+pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
 /// How many prefixes are counted separately, and how many of them are reported.
 const PREFIXES_MAX: u32 = 1000;
 const PREFIXES_REPORTED: usize = 5;
@@ -24,7 +25,7 @@ const PAGE_BYTES: u64 = 4096;
 const BATCH_KEYS_MIN: u64 = 16;
 const BATCH_KEYS_MAX: u64 = 512;
 const BATCH_BYTES: u64 = 8 << 20;
-const BATCH_BYTES_MAX: usize = 1 << 30;
+pub(super) const BATCH_BYTES_MAX: usize = 1 << 30;
 
 /// The space that the keys below a prefix take.
 #[derive(Debug)]
@@ -85,43 +86,21 @@ impl MemberClient {
 
     /// Reads all current keys and values, because etcd does not report their size.
     fn usage_by_reading(&mut self) -> Result<StoreUsage, MemberError> {
-        let mut kv = KvClient::new(self.channel.clone()).max_decoding_message_size(BATCH_BYTES_MAX);
-        let revision = self.status()?.revision;
-        let mut request = RangeRequest {
-            key: vec![0].into(),
-            range_end: vec![0].into(),
-            revision,
-            limit: BATCH_KEYS_MIN.cast_signed(),
-            ..Default::default()
-        };
         let mut prefixes: BTreeMap<Vec<u8>, u64> = BTreeMap::new();
         let (mut live, mut live_pages) = (0, 0);
-        loop {
-            let response = self.call("KV.Range", SCAN_TIMEOUT, kv.range(request.clone()))?;
-            let mut bytes_max = 1;
-            for pair in &response.kvs {
-                let bytes = (pair.key.len() + pair.value.len()) as u64;
-                bytes_max = bytes_max.max(bytes);
-                live += bytes + RECORD_OVERHEAD;
-                live_pages += share_of_pages(bytes + RECORD_OVERHEAD);
-                *prefixes.entry(leading_directories(&pair.key).to_vec()).or_default() += bytes;
-            }
-
-            let last = match response.kvs.last() {
-                Some(last) if response.more && last.key >= request.key => &last.key[..],
-                _ => break,
-            };
-            request.key = [last, &[0]].concat().into();
-            request.limit = (BATCH_BYTES / bytes_max)
-                .clamp(BATCH_KEYS_MIN, BATCH_KEYS_MAX)
-                .cast_signed();
+        let revision = self.read_all_pairs(|pair| {
+            let bytes = (pair.key.len() + pair.value.len()) as u64;
+            live += bytes + RECORD_OVERHEAD;
+            live_pages += share_of_pages(bytes + RECORD_OVERHEAD);
+            *prefixes.entry(leading_directories(&pair.key).to_vec()).or_default() += bytes;
 
             // Keys arrive in order, so only the prefixes of the last key can still grow.
             if prefixes.len() > PREFIXES_MAX as usize {
                 let kept = largest(prefixes.clone());
-                prefixes.retain(|prefix, _| last.starts_with(prefix) || kept.iter().any(|(large, _)| large == prefix));
+                let is_kept = |prefix: &Vec<u8>| kept.iter().any(|(large, _)| large == prefix);
+                prefixes.retain(|prefix, _| pair.key.starts_with(prefix) || is_kept(prefix));
             }
-        }
+        })?;
         Ok(StoreUsage {
             revision,
             live: ByteSize::from_bytes(live),
@@ -130,11 +109,58 @@ impl MemberClient {
             largest: largest(prefixes),
         })
     }
+
+    /// Visits all keys in order, and returns the revision at which they were read.
+    pub(super) fn read_all_pairs(&mut self, mut visit: impl FnMut(&KeyValue)) -> Result<i64, MemberError> {
+        let mut kv = KvClient::new(self.channel.clone()).max_decoding_message_size(BATCH_BYTES_MAX);
+        let revision = self.status()?.revision;
+
+        // etcd counts the whole range for each batch. So the range covers only the rest of a prefix that is near the batch.
+        let (mut from, mut prefix) = (vec![0], Vec::new());
+        let mut limit = BATCH_KEYS_MIN;
+        loop {
+            let end = prefix_end(&prefix);
+            let request = RangeRequest {
+                key: from.clone().into(),
+                range_end: end.clone().unwrap_or(vec![0]).into(),
+                revision,
+                limit: limit.cast_signed(),
+                ..Default::default()
+            };
+            let response = self.call("KV.Range", SCAN_TIMEOUT, kv.range(self.request(request)))?;
+            response.kvs.iter().for_each(&mut visit);
+
+            match (response.kvs.first().zip(response.kvs.last()), end) {
+                (Some((first, last)), _) if response.more && last.key >= from => {
+                    let shared = first
+                        .key
+                        .iter()
+                        .zip(&last.key)
+                        .take_while(|(left, right)| left == right);
+                    prefix = last.key[..shared.count().saturating_sub(1)].to_vec();
+                    from = [&last.key[..], &[0]].concat();
+                    let largest = response.kvs.iter().map(|pair| pair.key.len() + pair.value.len()).max();
+                    limit = (BATCH_BYTES / largest.unwrap_or(0).max(1) as u64).clamp(BATCH_KEYS_MIN, BATCH_KEYS_MAX);
+                }
+                (_, Some(end)) => {
+                    prefix = end[..end.len() - 1].to_vec();
+                    from = end;
+                }
+                (_, None) => return Ok(revision),
+            }
+        }
+    }
+}
+
+/// The first key after all keys with `prefix`, if there is one.
+fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
+    let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
+    Some([&prefix[..last], &[prefix[last] + 1]].concat())
 }
 
 /// What a record takes among records of its size. etcd's defragmentation fills nine tenths of each page, and puts at
 /// least two records into a leaf.
-fn share_of_pages(record_bytes: u64) -> u64 {
+pub(super) fn share_of_pages(record_bytes: u64) -> u64 {
     let records = (PAGE_BYTES * 9 / 10 / record_bytes).max(2);
     (records * record_bytes).next_multiple_of(PAGE_BYTES).div_ceil(records)
 }

@@ -11,9 +11,9 @@ use crate::command::CommandError;
 use crate::config::{ConfigError, Profile};
 use crate::deploy::applied_settings::StoredSettings;
 use crate::deploy::context::{Context, LOCK_TIMEOUT, Options, PackageUse};
-use crate::deploy::kubernetes_size::KubernetesSize;
 use crate::deploy::observe::{PresentConfig, inspect};
 use crate::deploy::starter::{HostArgument, Starter};
+use crate::desired::sizing::KubernetesNodes;
 use crate::exit_code::Exit;
 use crate::host::file_error;
 use crate::output::Output;
@@ -36,7 +36,7 @@ pub(crate) struct StarterArguments {
     import: bool,
     /// With --hosts, set the quota and the load class for a Kubernetes cluster with this many nodes
     #[arg(long, value_name = "N", requires = "hosts", conflicts_with = "import")]
-    kubernetes_nodes: Option<KubernetesSize>,
+    kubernetes_nodes: Option<KubernetesNodes>,
 }
 
 /// The text of the file; `None` without `--hosts`.

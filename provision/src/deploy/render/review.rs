@@ -4,7 +4,6 @@ use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::Path;
 
-use crate::checks::QUOTA_ADVISED_MAX;
 use crate::cluster_file::seed::SeedSettings;
 use crate::cluster_file::{ClusterFile, HostEntry, overrides_bucket};
 use crate::command::{CommandError, Hint};
@@ -13,6 +12,7 @@ use crate::deploy::context::of_own_release;
 use crate::deploy::observe::secret_files::loss_by_wrong_identity;
 use crate::deploy::plan::{check_new_cluster, foreign_listeners};
 use crate::desired::jobs::jobs;
+use crate::desired::sizing::QUOTA_ADVISED_MAX;
 use crate::host::{ServerBinary, Target, parent_dir};
 use crate::remote::Package;
 use crate::setup::observe::{hidden_files, sandbox, schedules, server_check};

@@ -6,6 +6,8 @@
 #[cfg(test)]
 mod tests;
 
+use serde::{Deserialize, Serialize};
+
 use crate::config::{ByteSize, Cluster, Spec};
 
 /// The size of one file of the log, which the server allocates in advance.
@@ -24,7 +26,7 @@ const FLOOR_MAX: u64 = 768 << 20;
 /// The log of a drill's test member.
 const DRILL_LOG: ByteSize = ByteSize::from_mib(256);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FileSystem {
     pub(crate) size: ByteSize,
     pub(crate) used: ByteSize,
@@ -43,7 +45,7 @@ impl FileSystem {
 }
 
 /// A file system, and what the appliance keeps there. A part that is on another file system is `None`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DiskUsage {
     pub(crate) file_system: FileSystem,
     pub(crate) database: Option<ByteSize>,
@@ -80,6 +82,26 @@ pub(crate) struct Shares {
 }
 
 impl DiskUsage {
+    /// A file system that is yet to be made, for the data and the backups.
+    pub(crate) fn of_new_host() -> DiskUsage {
+        let zero = ByteSize::from_bytes(0);
+        DiskUsage {
+            file_system: FileSystem {
+                size: zero,
+                used: zero,
+                available: zero,
+                has_free_inodes: true,
+                reserved: Some(0),
+            },
+            database: Some(zero),
+            log: Some(zero),
+            backups: Some(zero),
+            archive: Some(zero),
+            is_archive_default: false,
+            set_aside: Vec::new(),
+        }
+    }
+
     /// The space that the server and the jobs have together.
     pub(crate) fn capacity(&self) -> ByteSize {
         let used = sum([self.database, self.log, self.backups, self.archive]);
@@ -122,6 +144,18 @@ impl DiskUsage {
         // Even if the server has used its whole share, a job leaves it one more step.
         let server = ByteSize::from_bytes(self.server_need(spec, largest)).plus(DATABASE_STEP);
         server.plus(copies)
+    }
+
+    /// Like [`DiskUsage::recommended_capacity`], with room for all backups that the retention keeps of a `database`.
+    pub(crate) fn capacity_for_retention(&self, spec: &Spec, database: ByteSize) -> ByteSize {
+        let recommended = self.recommended_capacity(spec);
+        if self.backups.is_none() || !spec.backup.enabled {
+            return recommended;
+        }
+        let jobs = database
+            .times(spec.backup.kept_count())
+            .plus(drill_space(spec, database));
+        recommended.max(jobs.plus(ByteSize::from_bytes(self.server_need(spec, database))))
     }
 
     /// The number of backups that stay once the database has reached its quota. 0 if none can be replaced by a new one.

@@ -8,7 +8,6 @@ static DEFAULTS: LazyLock<Spec> = LazyLock::new(|| spec(""));
 impl DiskUsage {
     /// A disk for the server and its backups, with only a database on it.
     pub(crate) fn example(capacity: ByteSize, database: ByteSize) -> DiskUsage {
-        let empty = Some(ByteSize::from_bytes(0));
         DiskUsage {
             file_system: FileSystem {
                 size: ByteSize::from_gib(100).max(capacity),
@@ -18,11 +17,7 @@ impl DiskUsage {
                 reserved: Some(0),
             },
             database: Some(database),
-            log: empty,
-            backups: empty,
-            archive: empty,
-            is_archive_default: false,
-            set_aside: Vec::new(),
+            ..DiskUsage::of_new_host()
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Refuses to lower the quota to the size of the database, or to take away a reserve that it uses. The whole cluster
 //! would soon reject writes.
 
-use crate::checks::{database_size, is_quota_too_low};
+use crate::checks::database_size;
 use crate::config::{ByteSize, Spec};
+use crate::desired::sizing::is_quota_too_low;
 use crate::host::Entry;
 use crate::host::facts::Facts;
 use crate::paths;

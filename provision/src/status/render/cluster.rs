@@ -2,10 +2,14 @@
 
 use provision_base::text::align_columns;
 
-use crate::client::WriteRefusal;
+use crate::client::{MemberStatus, WriteRefusal};
 use crate::config::ByteSize;
-use crate::diagnosis::{Condition, Diagnosis, DiskLoss, Member, Situation, State};
+use crate::diagnosis::{Condition, Diagnosis, DiskLoss, Member, Observation, Situation, State};
 use crate::exit_code::Exit;
+
+const HEADINGS: [&str; 9] = [
+    "NAME", "STATE", "ROLE", "VERSION", "REVISION", "DATABASE", "OF QUOTA", "BACKUP", "IMAGE",
+];
 
 pub(crate) fn render(situation: &Situation, diagnosis: &Diagnosis) -> String {
     let loss = format!("Loss: {}.", DiskLoss::of_cluster(situation));
@@ -16,16 +20,20 @@ pub(crate) fn render(situation: &Situation, diagnosis: &Diagnosis) -> String {
 
 fn table(situation: &Situation, diagnosis: &Diagnosis) -> String {
     let is_split = diagnosis.find(State::TwoClusters).is_some();
-    let mut table = vec![["NAME", "STATE", "ROLE", "VERSION", "REVISION", "DATABASE", "IMAGE"].map(str::to_owned)];
+    let mut table = vec![HEADINGS.map(str::to_owned)];
     for member in &situation.members {
         let observation = member.observation.clone().unwrap_or_default();
         let state = match member.cluster {
             Some(cluster) if is_split && member.is_serving() => format!("serves {cluster}"),
             _ => state_of(member, diagnosis).to_owned(),
         };
-        let role = situation
-            .response_of(member)
-            .and_then(|response| response.status.role());
+        let status = situation.response_of(member).map(|response| &response.status);
+        let role = status.and_then(MemberStatus::role);
+        let has_quota = |status: &&MemberStatus| status.quota.is_some() || member.observation.is_some();
+        let percent = status
+            .filter(has_quota)
+            .map(|status| observation.percent_of_quota(status));
+        let backup = member.observation.as_ref().map(backup_age);
         let cells = [
             Some(member.name.clone()),
             Some(state),
@@ -35,6 +43,8 @@ fn table(situation: &Situation, diagnosis: &Diagnosis) -> String {
             observation
                 .member
                 .map(|own| ByteSize::from_bytes(own.database_bytes).rounded()),
+            percent.map(|percent| format!("{percent:.0} %")),
+            backup,
             observation.image.map(|image| format!("{} {}", image.id, image.version)),
         ];
         table.push(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())));
@@ -45,6 +55,19 @@ fn table(situation: &Situation, diagnosis: &Diagnosis) -> String {
         table.iter_mut().for_each(|[.., image]| image.clear());
     }
     align_columns(&table)
+}
+
+/// The age of the host's newest backup, by its own clock.
+fn backup_age(observation: &Observation) -> String {
+    match observation.backups.as_ref().map(|backups| &backups.newest) {
+        None => "-".to_owned(),
+        Some(Err(_)) => "unknown".to_owned(),
+        Some(Ok(None)) => "none".to_owned(),
+        Some(Ok(Some(newest))) => match observation.unix_seconds.checked_sub(newest.unix_seconds) {
+            Some(age) => format!("{} ago", sizing::describe_span(age as f64)),
+            None => "future".to_owned(),
+        },
+    }
 }
 
 fn state_of(member: &Member, diagnosis: &Diagnosis) -> &'static str {

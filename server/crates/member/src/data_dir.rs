@@ -8,6 +8,7 @@
 //! DATA/member/damaged                     why the member must not start
 //! DATA/member/diverged                    why the member must not serve
 //! DATA/member/last-reclaim                when space was last reclaimed
+//! DATA/member/load                        samples of the load, for sizing
 //! DATA/member/origin                      the data from which the log began
 //! DATA/member/v2-at-join                  the cluster's keys of the v2 API, until a join has finished
 //! DATA/member/v2-consent                  that the operator has agreed to drop such keys

@@ -17,6 +17,7 @@ use crate::recent::RecentRecords;
 use crate::record::{KeyValue, RecordFields};
 use crate::revision::{ChangePosition, RECORD_KEY_BYTES, RecordKey, Revision, encode_live};
 use crate::shared_index::SharedIndex;
+use crate::totals::RecordTotal;
 
 /// The bucket of the records.
 pub(crate) const KEY_BUCKET: &str = "key";
@@ -34,6 +35,8 @@ pub(crate) struct StoreState {
     /// Hashes stored by compactions, by ascending revision.
     pub(crate) hashes: Arc<Vec<KeyHash>>,
     pub(crate) quarantine: Arc<Quarantine>,
+    /// The records that were written since the store was opened.
+    pub(crate) written: RecordTotal,
 }
 
 impl StoreState {
@@ -49,6 +52,7 @@ impl StoreState {
             compacted: self.compacted,
             hashes: self.hashes.clone(),
             quarantine: self.quarantine.clone(),
+            written: self.written,
         }
     }
 

@@ -24,6 +24,7 @@ use crate::restore::{read_mark, restore, restore_from};
 use crate::revision::Revision;
 use crate::shared_index::SharedIndex;
 use crate::state::{KEY_BUCKET, StoreState};
+use crate::totals::RecordTotal;
 use crate::view::View;
 use crate::write_txn::WriteTxn;
 
@@ -117,6 +118,7 @@ impl Store {
             compacted,
             hashes: Arc::default(),
             quarantine: Arc::default(),
+            written: RecordTotal::default(),
         };
         let store = Store {
             state,

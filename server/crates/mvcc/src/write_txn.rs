@@ -209,6 +209,7 @@ impl<'a> WriteTxn<'a> {
         self.store.batch.put(KEY_BUCKET, stored_key, pair.record().clone());
         self.store.checksums.add(at.position, &pair, &mut self.store.batch);
         self.store.state.recent.push(at, pair.record().clone());
+        self.store.state.written.add(pair.record());
         if self.events.is_empty() {
             // Most transactions have only one change, so reserve space for exactly one event.
             self.events.reserve_exact(1);

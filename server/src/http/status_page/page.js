@@ -52,12 +52,6 @@ function size(bytes) {
   return `${unit ? number.toFixed(1) : number} ${units[unit]}`;
 }
 
-function duration(seconds) {
-  const [name, length] = [["day", 86400], ["hour", 3600], ["minute", 60]]
-    .find(([, length]) => seconds >= 2 * length) ?? ["second", 1];
-  return counted(Math.round(seconds / length), name);
-}
-
 const counted = (count, noun) => `${count} ${noun}${count === 1 ? "" : "s"}`;
 const utc = (date) => date.toISOString().slice(0, 19).replace("T", " ");
 
@@ -131,25 +125,10 @@ function showMembers(members, own, down) {
   }));
 }
 
-/** When the page began to look, and what was used then. */
-let first = null;
-
-function showSpace(status) {
+function showSpace(status, forecast) {
   const used = Number(status.dbSizeInUse ?? 0);
   const quota = Math.max(0, Number(status.dbSizeQuota ?? 0));
-  const now = Date.now() / 1000;
-  first ??= { used, now };
-  let text = quota ? `${size(used)} of ${size(quota)} in use.` : `${size(used)} in use.`;
-  const [grown, seconds] = [used - first.used, now - first.now];
-  if (quota && used >= quota) {
-    text += " The quota is used up.";
-  } else if (quota && grown > 0 && seconds >= 60) {
-    const left = Math.max(0, (quota - used) / (grown / seconds));
-    text += ` At the rate of the last ${duration(seconds)}, it will be full in ${duration(left)}.`;
-  } else if (quota && seconds < 60) {
-    text += " A forecast follows in a minute if the database grows.";
-  }
-  at("space").textContent = text;
+  at("space").textContent = quota ? `${size(used)} of ${size(quota)} in use. ${forecast.text}` : `${size(used)} in use.`;
   at("meter").hidden = !quota;
   at("meter").value = quota ? used / quota : 0;
 }
@@ -195,12 +174,14 @@ let latest = null;
 /** Updates the headline, the members and the space from what this page's own member reports. */
 async function showCluster() {
   const quick = { timeout: STATUS_TIMEOUT_MS };
-  const [own, { members }, { connected }, settings, refusals] = await Promise.all([
+  const [own, { members }, { connected }, settings, refusals, forecast] = await Promise.all([
     call("/v3/maintenance/status", {}, quick),
     call("/v3/cluster/member/list", { linearizable: false }, quick),
     call("/status/peers", null, quick),
     call("/status/settings", null, quick),
     call("/status/refusals", null, quick),
+    // It reads the disk, which may hang.
+    call("/v3/holdfast/forecast", {}, quick).catch(() => ({ text: "The forecast is not available." })),
   ]);
   own.version = await versionOf(own);
   members.sort((left, right) => nameOf(left).localeCompare(nameOf(right), "en", { numeric: true }));
@@ -231,7 +212,7 @@ async function showCluster() {
   at("title").textContent = document.title = `Holdfast ${name}`.trim();
   showState(problems.join(" ") || "All is well.", problems.length > 0, problems.length > 0 ? NEXT_STEP : "");
   at("updated").textContent = `Last update: ${utc(new Date())} UTC`;
-  showSpace(own);
+  showSpace(own, forecast);
   showSettings(settings);
   latest = [members, own, down];
   showMembers(...latest);

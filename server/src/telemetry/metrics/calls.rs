@@ -146,6 +146,12 @@ impl GrpcMetrics {
         &self.methods[call.number]
     }
 
+    /// The number of completed calls of all methods.
+    pub(crate) fn handled_calls(&self) -> u64 {
+        let counters = self.methods.iter().flat_map(|method| &method.handled);
+        counters.map(Counter::get).sum()
+    }
+
     /// Counts a call by the version in the client's metadata.
     pub(crate) fn count_client(&self, is_stream: bool, version: Option<&str>) {
         let version = version

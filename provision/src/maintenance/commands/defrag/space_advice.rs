@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::space_state::SpaceState;
-use crate::checks::{QUOTA_ADVISED_MAX, sufficient_quota};
 use crate::client::{MemberError, WriteRefusal};
 use crate::command::shell_command;
 use crate::config::ByteSize;
+use crate::desired::sizing::{QUOTA_ADVISED_MAX, sufficient_quota};
 use crate::host::records::deployed;
 use crate::paths;
 

@@ -20,6 +20,7 @@ mod large;
 mod measurement;
 mod noisy_neighbour;
 mod prefixes;
+mod sizing;
 mod slow_disks;
 mod startup;
 mod sustained;
@@ -127,6 +128,9 @@ struct Options {
     /// Seconds for each window
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     window_seconds: u64,
+    /// Compare the database of Kubernetes clusters of these sizes with the prediction of `provision size`
+    #[arg(long, value_name = "N", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..))]
+    sized_nodes: Vec<u64>,
     /// Keys that the noisy neighbour lists and deletes
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     noisy_keys: u64,
@@ -184,6 +188,7 @@ async fn compare(options: &Options) {
     noisy_neighbour::run(options).await;
     slow_disks::run(options).await;
     join::run(options).await;
+    sizing::run(options).await;
     for mebibytes in &options.large {
         large::run(*mebibytes).await;
     }
