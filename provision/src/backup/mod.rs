@@ -44,7 +44,7 @@ pub(crate) use remote::{RemoteBackupInfo, RemoteBackups};
 #[cfg(test)]
 pub(crate) use snapshot::tests::meta as example_meta;
 pub(crate) use snapshot::{
-    BackupInfo, BackupMeta, BackupOptions, CreatedBackup, create, hash_file, list, remove_tree, verify,
+    BackupInfo, BackupMeta, BackupOptions, CreatedBackup, VerifiedBackup, create, hash_file, list, remove_tree, verify,
     verify_if_modified,
 };
 pub(crate) use source::{SnapshotSource, choose_source, connect};

@@ -22,7 +22,8 @@ use super::BackupError;
 use super::name::BackupName;
 use super::retention::Expired;
 use super::snapshot::{
-    BackupMeta, CONFIG, DAMAGED, META, SNAPSHOT, SUMS, StoredSnapshot, hash_file, new_file, sums_text, verify_snapshot,
+    BackupMeta, CONFIG, DAMAGED, META, SNAPSHOT, SUMS, StoredSnapshot, VerifiedBackup, hash_file, new_file, sums_text,
+    verify_snapshot,
 };
 use crate::backup::encryption::{self, EncryptionError};
 use crate::backup::store::{Object, Store, StoreError};
@@ -394,12 +395,14 @@ impl<'a> RemoteBackups<'a> {
                 found.as_str()
             )));
         }
-        if let Some(identity) = identity {
+        let plain = if let Some(identity) = identity {
             let is_compressed = stored.file.ends_with(ENCRYPTED_SUFFIX);
             decrypt(&encrypted_path, to, &identity, is_compressed, deadline)?;
             std::fs::remove_file(&encrypted_path).map_err(file_error("remove", encrypted_path.display()))?;
-        }
-        let plain = hash_file(to).map_err(file_error("read", to.display()))?;
+            hash_file(to).map_err(file_error("read", to.display()))?
+        } else {
+            found
+        };
         if plain == meta.sha256 {
             self.bar.clear();
             Ok(meta.clone())
@@ -446,7 +449,7 @@ impl<'a> RemoteBackups<'a> {
         to: &Path,
         tool: &ServerTool,
         deadline: Deadline,
-    ) -> Result<BackupMeta, BackupError> {
+    ) -> Result<VerifiedBackup, BackupError> {
         let result = self.fetch(backup, to, deadline).and_then(|meta| {
             verify_snapshot(to, meta, tool, deadline)?.map_err(|damage| BackupError::Damaged {
                 backup: format!("{}{}/{}", self.display_url(), backup.directory, backup.name),

@@ -15,6 +15,7 @@ use crate::backup::{self, BackupError, BackupMeta, ScratchDir, UnixTime, archive
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ByteSize, Spec, StoragePrefix};
+use crate::host::server::server_tool::VerifiedSnapshot;
 use crate::host::{LogSources, ReplaySummary, ServerTool, file_error};
 use crate::invocation::arguments::TestPaths;
 use crate::output::{Output, StepStatus};
@@ -422,7 +423,7 @@ impl<'a> Recovery<'a> {
         base: &BaseBackup,
         copies: u64,
         deadline: Deadline,
-    ) -> Result<(ScratchDir, PathBuf), BackupError> {
+    ) -> Result<(ScratchDir, PathBuf, VerifiedSnapshot), BackupError> {
         self.fetch_backup_into(self.scratch(), base, copies, deadline)
     }
 
@@ -433,21 +434,21 @@ impl<'a> Recovery<'a> {
         base: &BaseBackup,
         copies: u64,
         deadline: Deadline,
-    ) -> Result<(ScratchDir, PathBuf), BackupError> {
+    ) -> Result<(ScratchDir, PathBuf, VerifiedSnapshot), BackupError> {
         let BackupRepository { directory, remote, .. } = &self.repository;
         let copies = copies + 2 * u64::from(base.remote.is_some());
         let space = ByteSize::from_bytes(base.meta.size.saturating_mul(copies));
         let scratch = ScratchDir::create(path, space)?;
         self.check_share(space)?;
-        let path = if let Some((remote, backup)) = remote.as_ref().zip(base.remote.as_ref()) {
+        let (path, verified) = if let Some((remote, backup)) = remote.as_ref().zip(base.remote.as_ref()) {
             let path = scratch.path().join("base.db");
-            remote.verify(backup, &path, &self.tool, deadline)?;
-            path
+            let verified = remote.verify(backup, &path, &self.tool, deadline)?;
+            (path, verified)
         } else {
-            backup::verify(directory, &base.meta.name, &self.tool, deadline)?;
-            directory.join(&base.meta.name).join("snapshot.db")
+            let verified = backup::verify(directory, &base.meta.name, &self.tool, deadline)?;
+            (directory.join(&base.meta.name).join("snapshot.db"), verified)
         };
-        Ok((scratch, path))
+        Ok((scratch, path, verified.content))
     }
 
     /// Downloads `segments`, and the `duplicates` that must agree with them, into the new directory `log`.
@@ -490,7 +491,7 @@ impl<'a> Recovery<'a> {
     }
 
     pub(crate) fn fetch(&self, plan: &RestorePlan<'_>, deadline: Deadline) -> Result<FetchedBackup, BackupError> {
-        let (scratch, backup) = self.fetch_backup(plan.base, 2, deadline)?;
+        let (scratch, backup, _) = self.fetch_backup(plan.base, 2, deadline)?;
         let log = scratch.path().join("log");
         self.fetch_log(plan.id, &plan.segments, &plan.duplicates, &log)
             .map_err(|error| *error.cause)?;

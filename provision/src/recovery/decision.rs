@@ -153,7 +153,7 @@ pub(super) fn mark_damaged_single_member(situation: &mut Situation) {
 /// When the cluster may be serving, although that cannot be seen.
 pub(super) fn required_reading(situation: &Situation, goal: Goal) -> Result<Reading, CommandError> {
     if goal.is_restore() {
-        return Ok(Reading::Member);
+        return Ok(Reading::Position);
     }
 
     if let Some(hidden) = situation.hidden_members() {

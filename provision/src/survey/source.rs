@@ -14,7 +14,9 @@ use crate::config::{ClusterId, StoragePrefix};
 /// What a survey covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Reading {
-    /// Only the member.
+    /// Only where the data of the member ends. A restore needs no more, because it replaces that data.
+    Position,
+    /// Also builds a snapshot of the member.
     Member,
     /// Also whether the listings of the backups and of the log archive are ahead of it.
     Listings,

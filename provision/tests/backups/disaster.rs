@@ -1,7 +1,6 @@
 //! Tests recovery after the loss of data or quorum. The tests check both the restored data and the old data that is set
 //! aside.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -195,30 +194,6 @@ fn revision_bump_does_not_make_an_empty_store_look_filled() {
             .expect(8)
             .expect_text("there are no keys");
     }
-}
-
-#[test]
-fn backup_whose_keys_cannot_be_counted_is_restored_only_by_name() {
-    let (dir, member) = single_member(1, 1);
-    let host = Host::for_member(&member, "");
-    let server = dir.path().join("server-that-cannot-count");
-    let script = format!(
-        "#!/bin/sh\ncase $* in *--current-keys*) exit 2;; esac\nexec '{}' \"$@\"\n",
-        holdfast().display()
-    );
-    std::fs::write(&server, script).expect("a script");
-    std::fs::set_permissions(&server, std::fs::Permissions::from_mode(0o755)).expect("executable");
-    host.backup("create", &[]).expect(0);
-    let data = member.kill();
-
-    let restore = |name: Option<&String>| {
-        let [backups, state, _] = host.path_flags();
-        let mut command = host.command(&["restore", "--at=latest", "--no-service", &backups, &state]);
-        command.arg("--server").arg(&server).arg("--data-dir").arg(&data);
-        run_command(command.args(CONFIRM).args(name))
-    };
-    restore(None).expect(8).expect_text("cannot be counted");
-    assert_eq!(restore(host.names().first()).expect(0).result()["keys"], 1);
 }
 
 #[test]

@@ -19,6 +19,7 @@ mod remote;
 mod rollback;
 mod s3_server;
 mod shared_dir;
+mod tool_calls;
 #[path = "../transcript/mod.rs"]
 mod transcript;
 mod transcripts;

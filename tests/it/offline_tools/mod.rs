@@ -9,6 +9,7 @@ mod hashkv;
 mod inspect;
 mod ownership;
 mod settings;
+mod snapshot_export;
 mod snapshot_restore;
 mod snapshot_save;
 mod snapshot_status;

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::common::PHASE;
 use crate::backup::locations::{BackupDirArguments, remote_of};
 use crate::backup::store::StoreError;
-use crate::backup::{self, BackupError, BackupInfo, BackupMeta, RemoteBackupInfo, RemoteBackups, ScratchDir};
+use crate::backup::{self, BackupError, BackupInfo, RemoteBackupInfo, RemoteBackups, ScratchDir, VerifiedBackup};
 use crate::clock::Deadline;
 use crate::command::{CommandError, Failure, Hint, shell_command};
 use crate::config::{ByteSize, Spec};
@@ -122,13 +122,13 @@ fn select_backups<'a, B>(
 }
 
 fn report_verification(
-    results: Vec<(String, Result<BackupMeta, BackupError>)>,
+    results: Vec<(String, Result<VerifiedBackup, BackupError>)>,
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let (mut intact, mut damaged, mut unreadable) = (0, Vec::new(), Vec::new());
     for (name, verdict) in results {
         let (status, text) = match verdict {
-            Ok(meta) => {
+            Ok(VerifiedBackup { meta, .. }) => {
                 intact += 1;
                 let text = format!(
                     "{name} is intact, revision {}, of cluster {}",

@@ -7,12 +7,10 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use sha2::{Digest, Sha256};
-
 use super::super::name::BackupName;
 use super::super::{Author, BackupError};
 use super::meta::{BackupMeta, META_SCHEMA};
-use super::verify::summarize_snapshot;
+use super::verify::digest_snapshot;
 use super::{CONFIG, META, SNAPSHOT, SUMS, new_file, part_path, sums_text, write_private};
 use crate::backup::LogIndex;
 use crate::backup::confirmation::Reference;
@@ -25,7 +23,7 @@ use crate::host::{ServerTool, chown_like, file_error, sync_parent};
 use crate::progress::ProgressLine;
 
 /// The length of the hash at the end of a snapshot.
-const TRAILER_BYTES: usize = 32;
+const TRAILER_BYTES: u64 = 32;
 /// A database's size is a multiple of this value. A snapshot consists of the database and a 32-byte trailer, so its
 /// size is 32 bytes more than such a multiple.
 const PAGE_ALIGNMENT: u64 = 512;
@@ -119,24 +117,25 @@ pub(crate) fn create(
         // remove the directory.
         chown_like(&part, dir)?;
         let snapshot = part.join(SNAPSHOT);
-        let (size, sha256) = download_snapshot(client, &snapshot, options)?;
+        let size = download_snapshot(client, &snapshot, options)?;
         let after = client.position()?;
         if after.storage_prefix() != before.storage_prefix() {
             let why = "the cluster was replaced while the snapshot was being saved".to_owned();
             return Err(BackupError::InvalidSnapshot(why));
         }
         options.bar.message("verifying the snapshot");
-        let summary = summarize_snapshot(options.tool, &snapshot, options.deadline)?;
-        if summary.revision < name.revision {
+        let digests = digest_snapshot(options.tool, &snapshot, options.deadline)?;
+        let revision = digests.key_hash.revision;
+        if revision < name.revision {
             return Err(BackupError::InvalidSnapshot(format!(
-                "it ends at revision {}, but the member was at {}",
-                summary.revision, name.revision
+                "it ends at revision {revision}, but the member was at {}",
+                name.revision
             )));
         }
         let is_confirmed = match reference {
             Reference::NotNeeded => None,
             Reference::Votes(comparison) if has_quorum => {
-                let hash = hash_like(&snapshot, summary.key_hash, comparison.position(), options)?;
+                let hash = hash_like(&snapshot, digests.key_hash, comparison.position(), options)?;
                 Some(comparison.confirms(hash)?)
             }
             Reference::Votes(_) | Reference::Unavailable => Some(false),
@@ -150,7 +149,7 @@ pub(crate) fn create(
             predecessors: Vec::from_iter(predecessors),
             completed: Some(after.now),
             cluster_name: Some(options.cluster_name.to_owned()),
-            keys: client.count_keys_at(summary.revision).ok(),
+            keys: client.count_keys_at(revision).ok(),
             has_quorum: Some(has_quorum),
             is_confirmed,
             ca_fingerprint: options.ca_fingerprint.clone(),
@@ -160,12 +159,12 @@ pub(crate) fn create(
             member_id: status.member_id,
             server_version: status.version.clone(),
             size,
-            sha256,
-            revision: summary.revision,
+            sha256: digests.sha256,
+            revision,
             log_index: Some(LogIndex(status.applied_index)),
-            pairs: summary.pairs,
-            content_hash: summary.content_hash,
-            key_hash: summary.key_hash,
+            pairs: digests.pairs,
+            content_hash: digests.content_hash,
+            key_hash: digests.key_hash,
             provision_version: crate::version::current().to_owned(),
             config_sha256: Sha256Hex::of(options.config.as_bytes()),
             stored: None,
@@ -264,28 +263,24 @@ pub(super) fn write_sidecar_files(dir: &Path, meta: &BackupMeta, config: &str) -
     Ok(())
 }
 
-/// Writes the stream to `path` and syncs it; returns the size and hash of the file.
-fn download_snapshot(
-    client: &mut MemberClient,
-    path: &Path,
-    options: &BackupOptions<'_>,
-) -> Result<(u64, Sha256Hex), BackupError> {
+/// Writes the stream to `path` and syncs it; returns the size of the file. The server's tool verifies its hash.
+fn download_snapshot(client: &mut MemberClient, path: &Path, options: &BackupOptions<'_>) -> Result<u64, BackupError> {
     let mut file = new_file(path)?;
-    let mut check = TrailerCheck::default();
+    let mut size = 0;
     let mut remaining = None;
     let mut whole = None;
     client.snapshot(options.deadline.remaining(), |chunk, left| {
-        check.update(chunk);
+        size += chunk.len() as u64;
         // Free space was checked only for the size that the member announced first, so a longer stream is rejected. The
         // limit allows for the trailing hash, which the announced size may not include.
-        let announced = check.size.saturating_add(left);
-        let whole = *whole.get_or_insert(announced.saturating_add(TRAILER_BYTES as u64));
-        if check.size > whole {
+        let announced = left.saturating_add(size);
+        let whole = *whole.get_or_insert(announced.saturating_add(TRAILER_BYTES));
+        if size > whole {
             return Err(std::io::Error::other(format!(
                 "the member sends more than the announced {whole} bytes"
             )));
         }
-        options.bar.bytes("saving", check.size, whole);
+        options.bar.bytes("saving", size, whole);
         remaining = Some(left);
         file.write_all(chunk)
     })?;
@@ -294,48 +289,13 @@ fn download_snapshot(
             "{left} bytes are missing at the end of the stream"
         )));
     }
-    let whole = check.finish()?;
+
+    // The tools of release 0.5.0 take a file of another size for a database without a hash.
+    if size <= TRAILER_BYTES || size % PAGE_ALIGNMENT != TRAILER_BYTES {
+        return Err(BackupError::InvalidSnapshot(format!(
+            "{size} bytes are not a multiple of the page size plus a hash"
+        )));
+    }
     file.sync_all().map_err(file_error("sync", path.display()))?;
-    Ok(whole)
-}
-
-/// Hashes a stream except for its last 32 bytes (the trailer), and compares the trailer with that hash.
-#[derive(Default)]
-struct TrailerCheck {
-    hasher: Sha256,
-    /// The last bytes received, at most `TRAILER_BYTES`. They are the trailer if the stream ends here.
-    tail: Vec<u8>,
-    size: u64,
-}
-
-impl TrailerCheck {
-    fn update(&mut self, chunk: &[u8]) {
-        self.size += u64::try_from(chunk.len()).expect("a piece is far below 2^64 bytes");
-        self.tail.extend_from_slice(chunk);
-        let ready = self.tail.len().saturating_sub(TRAILER_BYTES);
-        self.hasher.update(&self.tail[..ready]);
-        self.tail.drain(..ready);
-    }
-
-    /// Checks the trailer; returns the size and hash of the whole stream.
-    fn finish(self) -> Result<(u64, Sha256Hex), BackupError> {
-        let trailer = u64::try_from(TRAILER_BYTES).expect("32 fits");
-        if self.size <= trailer || self.size % PAGE_ALIGNMENT != trailer {
-            return Err(BackupError::InvalidSnapshot(format!(
-                "{} bytes are not a multiple of the page size plus a hash",
-                self.size
-            )));
-        }
-        let mut whole = self.hasher.clone();
-        let found = Sha256Hex::from_digest(&self.hasher.finalize());
-        let expected = Sha256Hex::from_digest(&self.tail);
-        if found != expected {
-            let (found, expected) = (found.as_str(), expected.as_str());
-            return Err(BackupError::InvalidSnapshot(format!(
-                "its SHA-256 is {found}, but its trailer has {expected}"
-            )));
-        }
-        whole.update(&self.tail);
-        Ok((self.size, Sha256Hex::from_digest(&whole.finalize())))
-    }
+    Ok(size)
 }

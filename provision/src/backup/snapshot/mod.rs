@@ -34,7 +34,7 @@ pub(crate) use create::{BackupOptions, CreatedBackup, NameSlot, create};
 pub(crate) use meta::{BackupInfo, BackupMeta, StoredSnapshot};
 pub(crate) use prune::remove;
 pub(super) use verify::verify_snapshot;
-pub(crate) use verify::{hash_file, verify, verify_checksum, verify_if_modified};
+pub(crate) use verify::{VerifiedBackup, hash_file, verify, verify_checksum, verify_if_modified};
 
 pub(super) const SNAPSHOT: &str = "snapshot.db";
 pub(super) const META: &str = "meta.json";

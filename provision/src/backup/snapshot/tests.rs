@@ -230,12 +230,12 @@ fn invalid_snapshot_creates_no_backup_and_keeps_old_backups() {
     flipped[100] ^= 1;
     let cut = valid_chunks().concat()[..4096 - 512].to_vec();
     let cases = [
-        (vec![Bytes::from(flipped)], false, "its trailer has"),
+        (vec![Bytes::from(flipped)], false, "but the hash at offset"),
         (vec![Bytes::from(cut)], false, "not a multiple of the page size"),
         (Vec::new(), false, "0 bytes"),
         (valid_chunks(), true, "going down"),
         // The hash is right, but no server could start with this content.
-        (valid_chunks(), false, "snapshot status"),
+        (valid_chunks(), false, "snapshot verify"),
     ];
     for (chunks, aborts, expected) in cases {
         let dir = tempfile::tempdir().expect("temporary directory");

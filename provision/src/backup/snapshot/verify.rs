@@ -9,9 +9,9 @@ use sha2::{Digest, Sha256};
 use super::super::BackupError;
 use super::meta::BackupMeta;
 use super::{CONFIG, DAMAGED, META, SNAPSHOT, SUMS, write_private};
-use crate::client::KeyHash;
 use crate::clock::Deadline;
 use crate::host::records::state::Sha256Hex;
+use crate::host::server::server_tool::{SnapshotDigests, VerifiedSnapshot};
 use crate::host::{ServerTool, ToolError, file_error};
 
 /// Size of the read buffer.
@@ -37,15 +37,27 @@ pub(in crate::backup) enum Damage {
     Snapshot(String),
 }
 
+/// A backup that has passed all checks.
+#[derive(Debug)]
+pub(crate) struct VerifiedBackup {
+    pub(crate) meta: BackupMeta,
+    pub(crate) content: VerifiedSnapshot,
+}
+
 /// Reads a backup completely, compares every hash, and opens it as a restore would. A damaged backup is marked and no
 /// longer counts as verified.
 ///
 /// # Errors
 /// When the backup is damaged, or could not be examined.
-pub(crate) fn verify(dir: &Path, name: &str, tool: &ServerTool, deadline: Deadline) -> Result<BackupMeta, BackupError> {
+pub(crate) fn verify(
+    dir: &Path,
+    name: &str,
+    tool: &ServerTool,
+    deadline: Deadline,
+) -> Result<VerifiedBackup, BackupError> {
     let path = dir.join(name);
     let damage = match verify_files(&path, tool, deadline)? {
-        Ok(meta) => return Ok(meta),
+        Ok(verified) => return Ok(verified),
         Err(damage) => damage.to_string(),
     };
     write_private(&path.join(DAMAGED), &format!("{damage}\n"))?;
@@ -87,9 +99,12 @@ pub(crate) fn verify_if_modified(path: &Path, meta: &BackupMeta) -> Result<(), B
     Ok(())
 }
 
-/// Verifies the files of a backup. The inner result holds the backup's metadata if the backup is intact, or else a
-/// description of the damage.
-fn verify_files(path: &Path, tool: &ServerTool, deadline: Deadline) -> Result<Result<BackupMeta, Damage>, BackupError> {
+/// Verifies the files of a backup. The inner result says whether the backup is intact.
+fn verify_files(
+    path: &Path,
+    tool: &ServerTool,
+    deadline: Deadline,
+) -> Result<Result<VerifiedBackup, Damage>, BackupError> {
     let read = |name: &'static str| match std::fs::read_to_string(path.join(name)) {
         Ok(text) => Ok(Ok(text)),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {
@@ -105,8 +120,15 @@ fn verify_files(path: &Path, tool: &ServerTool, deadline: Deadline) -> Result<Re
         Ok(meta) => meta,
         Err(error) => return Ok(Err(Damage::InvalidMeta { error })),
     };
+
+    // The tool hashes an intact snapshot. If it fails, a file that is missing or changed is the better explanation.
+    let verified = verify_snapshot(&path.join(SNAPSHOT), meta, tool, deadline);
     for name in [SNAPSHOT, META, CONFIG] {
-        let found = match hash_file(&path.join(name)) {
+        let hashed = match &verified {
+            Ok(Ok(backup)) if name == SNAPSHOT => Ok(backup.content.digests.sha256.clone()),
+            _ => hash_file(&path.join(name)),
+        };
+        let found = match hashed {
             Ok(found) => found,
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 return Ok(Err(Damage::Missing { name }));
@@ -121,7 +143,7 @@ fn verify_files(path: &Path, tool: &ServerTool, deadline: Deadline) -> Result<Re
             }));
         }
     }
-    verify_snapshot(&path.join(SNAPSHOT), meta, tool, deadline)
+    verified
 }
 
 /// Opens a snapshot and compares its content with the backup's metadata.
@@ -130,18 +152,18 @@ pub(in crate::backup) fn verify_snapshot(
     meta: BackupMeta,
     tool: &ServerTool,
     deadline: Deadline,
-) -> Result<Result<BackupMeta, Damage>, BackupError> {
-    let summary = match summarize_snapshot(tool, snapshot, deadline) {
-        Ok(summary) => summary,
-        Err(BackupError::InvalidSnapshot(damage)) => return Ok(Err(Damage::Snapshot(damage))),
-        Err(error) => return Err(error),
+) -> Result<Result<VerifiedBackup, Damage>, BackupError> {
+    let content = match tool.verify_snapshot(snapshot, deadline.remaining()) {
+        Err(error) if error.is_corruption() => return Ok(Err(Damage::Snapshot(error.to_string()))),
+        content => content?,
     };
-    let found = (summary.revision, summary.pairs, summary.content_hash);
+    let digests = &content.digests;
+    let found = (digests.key_hash.revision, digests.pairs, digests.content_hash);
     let recorded = (meta.revision, meta.pairs, meta.content_hash);
-    if found != recorded || summary.key_hash != meta.key_hash {
+    if found != recorded || digests.key_hash != meta.key_hash {
         return Ok(Err(Damage::Content { found, recorded }));
     }
-    Ok(Ok(meta))
+    Ok(Ok(VerifiedBackup { meta, content }))
 }
 
 /// The SHA-256 of a file, read in chunks.
@@ -157,21 +179,18 @@ pub(crate) fn hash_file(path: &Path) -> std::io::Result<Sha256Hex> {
     }
 }
 
-/// The content of a snapshot, as determined by the server's tool.
-#[derive(Debug)]
-pub(super) struct SnapshotSummary {
-    pub(super) revision: u64,
-    pub(super) pairs: u64,
-    pub(super) content_hash: u32,
-    pub(super) key_hash: KeyHash,
-}
-
-/// Opens the snapshot as a restore would, and hashes its content.
-pub(super) fn summarize_snapshot(
+/// Verifies a new snapshot, and hashes it.
+pub(super) fn digest_snapshot(
     tool: &ServerTool,
     snapshot: &Path,
     deadline: Deadline,
-) -> Result<SnapshotSummary, BackupError> {
+) -> Result<SnapshotDigests, BackupError> {
+    match tool.verify_snapshot(snapshot, deadline.remaining()) {
+        Err(error) if error.is_usage() => {}
+        verified => return Ok(verified.map_err(classify_tool_error)?.digests),
+    }
+
+    // The outgoing server verifies the backup before an upgrade. Releases up to 0.5.0 need three tools for that.
     let status = tool
         .snapshot_status(snapshot, deadline.remaining())
         .map_err(classify_tool_error)?;
@@ -180,10 +199,8 @@ pub(super) fn summarize_snapshot(
     let key_hash = tool
         .key_hash(snapshot, None, deadline.remaining())
         .map_err(classify_tool_error)?;
-    Ok(SnapshotSummary {
-        // Use the revision from the key hash. The newest record's revision may be lower, if the last change was a
-        // deletion that has been compacted.
-        revision: key_hash.revision,
+    Ok(SnapshotDigests {
+        sha256: hash_file(snapshot).map_err(file_error("read", snapshot.display()))?,
         pairs: status.pairs,
         content_hash: status.hash,
         key_hash,

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::client::{KeyHash, MemberAddress, PeerMember};
 use crate::command::{Failure, Hint};
 use crate::config::ClusterId;
+use crate::host::records::state::Sha256Hex;
 
 /// The server's binary, run for its tools.
 #[derive(Clone, Debug)]
@@ -52,6 +53,30 @@ pub(crate) struct SnapshotStatus {
     pub(crate) pairs: u64,
 }
 
+/// What the metadata of a backup records about its snapshot.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct SnapshotDigests {
+    /// Of the whole file.
+    pub(crate) sha256: Sha256Hex,
+    /// The number of key-value pairs in all buckets, and their hash.
+    pub(crate) pairs: u64,
+    pub(crate) content_hash: u32,
+    /// Its revision is that of the snapshot. The newest record's may be lower, after a deletion that was compacted.
+    pub(crate) key_hash: KeyHash,
+}
+
+/// The output of `holdfast snapshot verify`.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct VerifiedSnapshot {
+    #[serde(flatten)]
+    pub(crate) digests: SnapshotDigests,
+    /// The number of keys that exist.
+    pub(crate) keys: u64,
+    /// The term and the index of the last entry. The term is 0 if it is unknown.
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+}
+
 /// The output of `holdfast check` for a valid data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CheckSummary {
@@ -64,6 +89,8 @@ pub(crate) struct CheckSummary {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ExportWith<'a> {
     Nothing,
+    /// Nothing, and no snapshot is written.
+    PositionOnly,
     /// A directory with the archived segments that follow its log.
     Archive(&'a Path),
     /// A snapshot in place of its damaged database.
@@ -117,6 +144,8 @@ pub(crate) struct ReplaySummary {
     /// Its term; 0 if that is unknown.
     #[serde(default)]
     pub(crate) term: u64,
+    /// The number of keys that exist.
+    pub(crate) keys: u64,
     /// The number of entries that were applied to the backup.
     pub(crate) entries: u64,
     /// The timestamp of the last applied entry, in Unix seconds.
@@ -181,6 +210,11 @@ impl ToolError {
         }
     }
 
+    /// Whether the tool rejects its command line.
+    pub(crate) fn is_usage(&self) -> bool {
+        matches!(self, ToolError::Child(SubprocessError::Failed { code: Some(2), .. }))
+    }
+
     /// Whether the tool found damage, as opposed to a failure of the tool itself.
     pub(crate) fn is_corruption(&self) -> bool {
         matches!(self, ToolError::Child(SubprocessError::Failed { code: Some(3), .. }))
@@ -204,6 +238,19 @@ impl ServerTool {
     /// When the backup is damaged, or the tool cannot be run.
     pub(crate) fn snapshot_status(&self, file: &Path, timeout: Duration) -> Result<SnapshotStatus, ToolError> {
         self.json(&["snapshot", "status", "-w", "json"], file, timeout)
+    }
+
+    /// Like [`ServerTool::snapshot_status`], but counts only the keys that exist.
+    pub(crate) fn current_status(&self, file: &Path, timeout: Duration) -> Result<SnapshotStatus, ToolError> {
+        self.json(&["snapshot", "status", "--current-keys", "-w", "json"], file, timeout)
+    }
+
+    /// Verifies a backup's hash, pages, records and checksums, and hashes and counts its content.
+    ///
+    /// # Errors
+    /// When the backup is damaged, or the tool cannot be run.
+    pub(crate) fn verify_snapshot(&self, file: &Path, timeout: Duration) -> Result<VerifiedSnapshot, ToolError> {
+        self.json(&["snapshot", "verify"], file, timeout)
     }
 
     /// Hashes the keys of a database file or backup, up to the given revision or else up to the newest revision.
@@ -390,13 +437,6 @@ impl ServerTool {
         })
     }
 
-    /// The number of keys that exist in a backup.
-    pub(crate) fn count_keys(&self, file: &Path, timeout: Duration) -> Result<u64, ToolError> {
-        let status: SnapshotStatus =
-            self.json(&["snapshot", "status", "--current-keys", "-w", "json"], file, timeout)?;
-        Ok(status.pairs)
-    }
-
     /// Saves a member's database with its whole log applied.
     pub(crate) fn export(
         &self,
@@ -410,9 +450,10 @@ impl ServerTool {
             .child(timeout)
             .args(["snapshot", "export", "--data-dir"])
             .arg(data_dir)
-            .args(matches!(with, ExportWith::NoLog(_)).then_some("--without-wal"));
+            .args(matches!(with, ExportWith::NoLog(_)).then_some("--without-wal"))
+            .args(matches!(with, ExportWith::PositionOnly).then_some("--position-only"));
         let addition = match with {
-            ExportWith::Nothing | ExportWith::NoLog(None) => None,
+            ExportWith::Nothing | ExportWith::PositionOnly | ExportWith::NoLog(None) => None,
             ExportWith::Archive(dir) | ExportWith::NoLog(Some(dir)) => Some(("--log", dir)),
             ExportWith::Database(file) => Some(("--database", file)),
         };

@@ -33,8 +33,8 @@ pub(crate) struct HostReader<'a> {
     selection: BackupSelection<'a>,
     deadline: Deadline,
     scratch: ScratchDir,
-    /// The source of the kept snapshot, and its base backup.
-    newest: Option<(Source, Option<BackupMeta>)>,
+    /// The source of the kept snapshot, and its base backup with the snapshot's number of keys.
+    newest: Option<(Source, Option<(BackupMeta, u64)>)>,
     /// Why the first backup has failed.
     backup_error: Option<CommandError>,
     /// A backup with other writes than the member has at the same revisions.
@@ -86,10 +86,15 @@ impl<'a> HostReader<'a> {
             return survey.unread.push(Unread::member(UnreadKind::DamagedMember, damage));
         }
 
-        let mut exported = self.read_member_alone();
+        let with = if reading == Reading::Position {
+            ExportWith::PositionOnly
+        } else {
+            ExportWith::Nothing
+        };
+        let mut exported = self.read_member_alone(with);
         if self.member.is_active() || status.is_some() {
             for _ in 1..ATTEMPTS_WHILE_RUNNING {
-                exported = exported.or_else(|_| self.read_member_alone());
+                exported = exported.or_else(|_| self.read_member_alone(with));
             }
         }
         match exported {
@@ -228,6 +233,7 @@ impl<'a> HostReader<'a> {
         let Some((source, base)) = self.newest else {
             return Err(self.backup_error.unwrap_or_else(|| self.recovery.no_backup_at_all()));
         };
+        let (base, keys) = base.unzip();
         let description = match &base {
             Some(base) if source.kind == SourceKind::Backup => base.name.clone(),
             Some(base) => format!("{} with {ARCHIVE}", base.name),
@@ -242,7 +248,7 @@ impl<'a> HostReader<'a> {
             token_suffix: format!("{:x}", source.position.index),
             origin: Some(source.origin),
             position: source.position,
-            keys: None,
+            keys,
             base,
             _scratch: Some(self.scratch),
         })
@@ -278,9 +284,9 @@ impl<'a> HostReader<'a> {
         self.scratch.path().join(ATTEMPT)
     }
 
-    fn read_member_alone(&mut self) -> Result<(Source, ExportSummary), BackupError> {
+    fn read_member_alone(&mut self, with: ExportWith<'_>) -> Result<(Source, ExportSummary), BackupError> {
         let attempt = ScratchDir::create(self.attempt_dir(), ByteSize::from_bytes(0))?;
-        self.export(&attempt, ExportWith::Nothing)
+        self.export(&attempt, with)
     }
 
     /// Adds the best backup with the log of the damaged member. That log is often intact, and has the last writes.
@@ -313,7 +319,7 @@ impl<'a> HostReader<'a> {
         require_space_to_read(dirs, self.recovery.repository.directory)?;
 
         let bar = self.recovery.output.bar(PHASE);
-        bar.message("reading a copy of the member's data");
+        bar.message("reading the member's data");
         let snapshot = attempt.path().join("snapshot.db");
         let summary = self
             .recovery
@@ -330,11 +336,9 @@ impl<'a> HostReader<'a> {
             committed_revision: summary.committed_revision,
         };
         let cluster = summary.cluster_id.unwrap_or_else(|| self.recorded_cluster());
-        let mut source = Source {
-            size: Some(file_size(&snapshot)?),
-            ..Source::member(self.origin(cluster), position)
-        };
+        let mut source = Source::member(self.origin(cluster), position);
         match with {
+            ExportWith::PositionOnly => return Ok((source, summary)),
             ExportWith::Nothing => {}
             ExportWith::NoLog(None) => {
                 (source.kind, source.description) = (SourceKind::MemberAndArchive, DATABASE.to_owned());
@@ -353,6 +357,7 @@ impl<'a> HostReader<'a> {
                 );
             }
         }
+        source.size = Some(file_size(&snapshot)?);
         if self.is_wanted(&source) && summary.damage.is_none() {
             self.keep_if_newest(&snapshot, &source, None)?;
         }
@@ -386,7 +391,7 @@ impl<'a> HostReader<'a> {
         &mut self,
         snapshot: &Path,
         source: &Source,
-        base: Option<&BackupMeta>,
+        base: Option<(BackupMeta, u64)>,
     ) -> Result<(), BackupError> {
         if self
             .newest
@@ -395,7 +400,7 @@ impl<'a> HostReader<'a> {
         {
             let kept = self.scratch.path().join(NEWEST);
             std::fs::rename(snapshot, &kept).map_err(file_error("rename to", kept.display()))?;
-            self.newest = Some((source.clone(), base.cloned()));
+            self.newest = Some((source.clone(), base));
         }
         Ok(())
     }
@@ -422,7 +427,7 @@ impl SourceReader for HostReader<'_> {
         let fetched = self
             .recovery
             .fetch_backup_into(self.attempt_dir(), plan.base, 2, self.deadline);
-        let (attempt, backup) = fetched.map_err(|error| {
+        let (attempt, backup, content) = fetched.map_err(|error| {
             let why = error.to_string();
             self.backup_error.get_or_insert(error.into());
             ReadError {
@@ -434,34 +439,45 @@ impl SourceReader for HostReader<'_> {
             self.other_history = Some(meta.clone());
         }
 
-        let log = attempt.path().join("log");
-        self.recovery
-            .fetch_log(plan.id, &plan.segments, &plan.duplicates, &log)
-            .map_err(archive_error)?;
-
-        // Also without segments, because only the tool reports the term of the backup's last entry.
-        let bar = self.recovery.output.bar(PHASE);
-        bar.message("applying the log");
-        let sources = LogSources {
-            backup,
-            backup_time: meta.finished().0,
-            log,
-        };
         let snapshot = attempt.path().join("snapshot.db");
-        let replayed = self
-            .recovery
-            .tool
-            .replay(&sources, None, &snapshot, self.deadline.remaining());
-        bar.clear();
-        let replayed = replayed.map_err(archive_error)?;
+        let (position, keys) = if plan.segments.is_empty() && plan.duplicates.is_empty() {
+            link_or_copy(&backup, &snapshot).map_err(archive_error)?;
+            (
+                Position::committed(content.term, content.index, meta.revision),
+                content.keys,
+            )
+        } else {
+            let log = attempt.path().join("log");
+            self.recovery
+                .fetch_log(plan.id, &plan.segments, &plan.duplicates, &log)
+                .map_err(archive_error)?;
+
+            let bar = self.recovery.output.bar(PHASE);
+            bar.message("applying the log");
+            let sources = LogSources {
+                backup,
+                backup_time: meta.finished().0,
+                log,
+            };
+            let replayed = self
+                .recovery
+                .tool
+                .replay(&sources, None, &snapshot, self.deadline.remaining());
+            bar.clear();
+            let replayed = replayed.map_err(archive_error)?;
+            (
+                Position::committed(replayed.term, replayed.index, replayed.revision),
+                replayed.keys,
+            )
+        };
 
         let source = Source {
-            position: Position::committed(replayed.term, replayed.index, replayed.revision),
+            position,
             is_verified: true,
             size: Some(file_size(&snapshot).map_err(archive_error)?),
             ..search::listed_source(plan)
         };
-        self.keep_if_newest(&snapshot, &source, Some(meta))
+        self.keep_if_newest(&snapshot, &source, Some((meta.clone(), keys)))
             .map_err(archive_error)?;
         Ok(source)
     }
@@ -477,6 +493,15 @@ pub(crate) fn require_space_to_read(dirs: MemberDirs<'_>, backup_dir: &Path) -> 
 
     let copy = tree_bytes(&dirs.data.join("member"))? + segments.map(length).sum::<u64>();
     check_free_space(backup_dir, ByteSize::from_bytes(copy + length(dirs.database())))
+}
+
+/// Gives a backup's snapshot a second name, which can be moved and removed. Nothing may write to it.
+fn link_or_copy(from: &Path, to: &Path) -> Result<(), BackupError> {
+    // Some file systems have no hard links.
+    if std::fs::hard_link(from, to).is_err() {
+        std::fs::copy(from, to).map_err(file_error("copy to", to.display()))?;
+    }
+    Ok(())
 }
 
 fn file_size(path: &Path) -> Result<u64, BackupError> {

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 
 use crate::backup::replay::Recovery;
 use crate::backup::{BackupMeta, ScratchDir};
-use crate::clock::Deadline;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::StoragePrefix;
 use crate::survey::Position;
@@ -18,7 +17,7 @@ pub(crate) struct SelectedSnapshot {
     /// `None` for `--file`.
     pub(crate) origin: Option<StoragePrefix>,
     pub(crate) position: Position,
-    /// Unknown with the server of an earlier release.
+    /// The number of keys that exist. Those of a member's data are not counted.
     pub(crate) keys: Option<u64>,
     /// The backup that the snapshot is, or was built from.
     pub(crate) base: Option<BackupMeta>,
@@ -28,23 +27,17 @@ pub(crate) struct SelectedSnapshot {
 
 impl SelectedSnapshot {
     /// Refuses a backup without keys, unless the operator has named it: it is likely that of a member that started empty.
-    pub(crate) fn require_keys(&self, recovery: &Recovery<'_>, deadline: Deadline) -> Result<u64, CommandError> {
-        let description = &self.description;
-        match recovery.tool.count_keys(&self.snapshot, deadline.remaining()) {
-            Err(error) => Err(recovery.ambiguous(&format!("the keys in {description} cannot be counted ({error})"))),
-            Ok(0) => {
-                let name = self.base.as_ref().map(|base| base.name.as_str());
-                let restore = name.map(|name| {
-                    Hint::run(
-                        "if the store had no keys, or to continue without them",
-                        shell_command!["provision", "restore", name],
-                    )
-                });
-                Err(recovery
-                    .ambiguous(&format!("there are no keys in {description}"))
-                    .with_hints(restore))
-            }
-            Ok(keys) => Ok(keys),
+    pub(crate) fn require_keys(&self, recovery: &Recovery<'_>) -> Result<(), CommandError> {
+        if self.keys != Some(0) {
+            return Ok(());
         }
+        let restore = self.base.as_ref().map(|base| {
+            Hint::run(
+                "if the store had no keys, or to continue without them",
+                shell_command!["provision", "restore", base.name.as_str()],
+            )
+        });
+        let why = format!("there are no keys in {}", self.description);
+        Err(recovery.ambiguous(&why).with_hints(restore))
     }
 }

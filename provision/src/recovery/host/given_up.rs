@@ -1,5 +1,6 @@
 //! What a host does with the history that the operator has given up.
 
+use std::fs::File;
 use std::path::Path;
 
 use serde_json::json;
@@ -46,6 +47,8 @@ impl Rebuild<'_> {
     fn keep(&self, selected: &SelectedSnapshot) -> Result<(), CommandError> {
         let name = format!("given-up-{}-r{}.db", clock::unix_seconds(), selected.position.revision);
         let path = self.backup_dir().join(name);
+        let synced = File::open(&selected.snapshot).and_then(|file| file.sync_all());
+        synced.map_err(file_error("sync", selected.snapshot.display()))?;
         std::fs::rename(&selected.snapshot, &path).map_err(file_error("rename to", path.display()))?;
         sync_parent(&path)?;
         self.output.log(

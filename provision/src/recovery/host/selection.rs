@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::rebuild::Rebuild;
 use crate::backup::locations::remote_of;
 use crate::backup::replay::{BackupSelection, Recovery, RestoreTarget};
-use crate::backup::{self, BackupError, BackupMeta};
+use crate::backup::{self, BackupError, BackupMeta, VerifiedBackup};
 use crate::clock::Deadline;
 use crate::command::{CommandError, Hint};
 use crate::config::StoragePrefix;
@@ -91,7 +91,7 @@ impl SourceArguments {
             is_remote_only: self.remote,
         };
 
-        let mut selected = match (&self.file, &self.at, &self.name) {
+        let selected = match (&self.file, &self.at, &self.name) {
             _ if self.is_latest() => {
                 let mut reader = HostReader::new(recovery, &rebuild.member, selection, deadline)?;
                 reader.add_stored(survey)?;
@@ -100,18 +100,14 @@ impl SourceArguments {
             (Some(file), ..) => from_file(file, tool, deadline)?,
             (_, Some(at), _) => at_time(recovery, RestoreTarget::parse("--at", at)?, selection, deadline)?,
             (.., Some(name)) if is_local && backup::list(dir)?.iter().any(|backup| backup.name == *name) => {
-                from_backup(
-                    &backup::verify(dir, name, tool, deadline)?,
-                    dir.join(name).join("snapshot.db"),
-                )
+                let VerifiedBackup { meta, content } = backup::verify(dir, name, tool, deadline)?;
+                from_backup(&meta, dir.join(name).join("snapshot.db"), content.keys)
             }
             _ => named_backup(recovery, selection, deadline)?,
         };
 
         if !selection.is_named() && self.file.is_none() {
-            selected.keys = Some(selected.require_keys(recovery, deadline)?);
-        } else if selected.keys.is_none() {
-            selected.keys = tool.count_keys(&selected.snapshot, deadline.remaining()).ok();
+            selected.require_keys(recovery)?;
         }
         Ok(selected)
     }
@@ -134,27 +130,27 @@ fn refuse_relative(at: &str) -> Result<(), CommandError> {
 }
 
 fn from_file(file: &Path, tool: &ServerTool, deadline: Deadline) -> Result<SelectedSnapshot, BackupError> {
-    let status = tool.snapshot_status(file, deadline.remaining())?;
+    let status = tool.current_status(file, deadline.remaining())?;
     Ok(SelectedSnapshot {
         snapshot: file.to_owned(),
         description: file.display().to_string(),
         token_suffix: format!("{:08x}", status.hash),
         origin: None,
         position: Position::committed(0, 0, status.revision),
-        keys: None,
+        keys: Some(status.pairs),
         base: None,
         _scratch: None,
     })
 }
 
-fn from_backup(meta: &BackupMeta, snapshot: PathBuf) -> SelectedSnapshot {
+fn from_backup(meta: &BackupMeta, snapshot: PathBuf, keys: u64) -> SelectedSnapshot {
     SelectedSnapshot {
         snapshot,
         description: meta.name.clone(),
         token_suffix: format!("{:08x}", meta.content_hash),
         origin: Some(meta.storage_prefix()),
         position: Position::committed(0, meta.log_index.unwrap_or_default().0, meta.revision),
-        keys: meta.keys,
+        keys: Some(keys),
         base: Some(meta.clone()),
         _scratch: None,
     }
@@ -190,7 +186,7 @@ fn at_time(
         token_suffix: format!("{:x}", replayed.index),
         origin: Some(origin),
         position: Position::committed(replayed.term, replayed.index, replayed.revision),
-        keys: None,
+        keys: Some(replayed.keys),
         base: Some(restored.base),
         _scratch: Some(restored.scratch),
     })
@@ -209,7 +205,7 @@ fn named_backup(
         _ => recovery.repository.directory.display().to_string(),
     };
 
-    let (scratch, snapshot) = recovery.fetch_backup(base, 0, deadline)?;
+    let (scratch, snapshot, content) = recovery.fetch_backup(base, 0, deadline)?;
     Ok(SelectedSnapshot {
         description: format!(
             "{} of cluster {} from {location}",
@@ -217,6 +213,6 @@ fn named_backup(
             base.meta.storage_prefix()
         ),
         _scratch: Some(scratch),
-        ..from_backup(&base.meta, snapshot)
+        ..from_backup(&base.meta, snapshot, content.keys)
     })
 }

@@ -38,7 +38,8 @@ impl Rebuild<'_> {
 
     /// `cluster` is the one that the operator has named.
     pub(crate) fn read(&self, reading: Reading, cluster: Option<StoragePrefix>) -> Result<HostData, CommandError> {
-        let (reachable, mut survey) = if reading == Reading::Member {
+        let is_member_only = matches!(reading, Reading::Position | Reading::Member);
+        let (reachable, mut survey) = if is_member_only {
             let mut local = self.spec.clone();
             local.backup.remote = None;
             (local, Survey::default())
@@ -73,12 +74,17 @@ impl Rebuild<'_> {
             }
             reader.add_log_of_damaged_member(&mut survey);
         }
-        if reading != Reading::Member {
+        if !is_member_only {
             let stored = survey.sources.last().map(|source| source.origin);
             survey.ahead = self.find_ahead(&recovery, stored, reader.other_history.as_ref());
         }
 
-        let snapshot = reader.into_snapshot();
+        // The error of a reader without a snapshot lists all backups and archives, which takes time.
+        let snapshot = if reading == Reading::Position {
+            Err(CommandError::failed("only the member's position was read"))
+        } else {
+            reader.into_snapshot()
+        };
         let available = self.space_for_restore();
         for source in &mut survey.sources {
             source.available = available;
@@ -88,7 +94,7 @@ impl Rebuild<'_> {
         if let Ok(snapshot) = &snapshot
             && snapshot.base.is_some()
             && cluster.is_none()
-            && let Err(error) = snapshot.require_keys(&recovery, self.deadline)
+            && let Err(error) = snapshot.require_keys(&recovery)
         {
             survey.add_failure("the newest backup", &error);
         }

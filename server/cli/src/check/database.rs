@@ -24,7 +24,7 @@ const RECORDS_PER_PASS: u64 = 2_000_000;
 
 /// Summary of an undamaged database.
 #[derive(Debug)]
-pub(super) struct DatabaseSummary {
+pub(crate) struct DatabaseSummary {
     /// The result of the page check.
     pages: CheckSummary,
     page_size: u32,
@@ -85,7 +85,11 @@ impl fmt::Display for DatabaseSummary {
 }
 
 /// Checks all pages and records of the database in the file `path`. Reports the first damage with file, page and key.
-pub(super) fn check_contents(committed: &Committed, path: &Path) -> Result<DatabaseSummary, CommandError> {
+/// Also returns the state that it has opened.
+pub(crate) fn check_contents(
+    committed: &Committed,
+    path: &Path,
+) -> Result<(DatabaseSummary, StateMachine), CommandError> {
     // 1. Pages: each is either reachable or free, and keys are in ascending order.
     let pages = storage::check(committed)?;
 
@@ -127,7 +131,7 @@ pub(super) fn check_contents(committed: &Committed, path: &Path) -> Result<Datab
     // 4. Checksums. They come last, because the other checks say more about the damage that they find.
     let checksums = view.verify_all_checksums().map_err(|error| damaged(error.into()))?;
     require_matching(&checksums, committed, path)?;
-    Ok(DatabaseSummary {
+    let summary = DatabaseSummary {
         pages,
         page_size: committed.meta().page_size,
         records: counts.records,
@@ -138,7 +142,8 @@ pub(super) fn check_contents(committed: &Committed, path: &Path) -> Result<Datab
         revision: view.revision(),
         compacted: view.compact_revision(),
         applied: machine.applied().index,
-    })
+    };
+    Ok((summary, machine))
 }
 
 /// Reports the page of the first mismatch, and the keys of some changed values.

@@ -3,7 +3,7 @@
 mod database;
 mod log;
 
-use database::check_contents;
+pub(crate) use database::check_contents;
 use member::{DataDirPaths, require_undamaged};
 
 use std::path::{Path, PathBuf};
@@ -69,7 +69,7 @@ fn check_file(path: &Path) -> Result<Report, CommandError> {
         snapshot.check_hash()?;
     }
     let (committed, _lock) = open_read_only(&RealDisk, path)?;
-    let contents = check_contents(&committed, path)?;
+    let (contents, _) = check_contents(&committed, path)?;
     let file = path.display().to_string();
     Ok(Report {
         text: format!("{file} is sound\n{contents}"),
@@ -95,7 +95,7 @@ pub(super) fn check(disk: &dyn Disk, paths: &DataDirPaths) -> Result<Report, Com
     let (committed, _lock) = open_read_only(disk, &paths.db)?;
     require_undamaged(disk, &paths.data).map_err(|error| CommandError::data(error.to_string()))?;
     storage::check_meta_and_free_list(&committed).map_err(advise_if_damaged)?;
-    let contents = check_contents(&committed, &paths.db).map_err(|failure| failure.with_advice(DAMAGE_ADVICE))?;
+    let (contents, _) = check_contents(&committed, &paths.db).map_err(|failure| failure.with_advice(DAMAGE_ADVICE))?;
     let log = log::check_log(disk, paths, &committed, contents.applied)?;
     let data_dir = paths.data.display().to_string();
     Ok(Report {

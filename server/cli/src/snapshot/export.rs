@@ -22,6 +22,7 @@ use storage::{StorageError, Store, open_read_only, wal};
 use super::archive::LogArchive;
 use super::file::{SnapshotFile, SnapshotWriter, with_suffix};
 use super::log::{Replay, SETTINGS};
+use super::read_only_disk::ReadOnlyDisk;
 use super::rebuild::copy_database;
 use super::save;
 use crate::CommandError;
@@ -48,25 +49,60 @@ pub(super) struct Arguments {
     /// The new backup.
     #[arg(long, value_name = "FILE")]
     output: PathBuf,
+    /// Check the data and print its position, but save no backup.
+    #[arg(long, conflicts_with_all = ["log", "database", "without_wal"])]
+    position_only: bool,
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     crate::file_kind::require_data_dir(&arguments.data_dir)?;
     let original = DataDirPaths::in_dir(&arguments.data_dir, arguments.wal_dir.as_deref());
-    let new = SnapshotWriter::create(&arguments.output)?;
+    if arguments.position_only
+        && let Ok(summary) = read_in_place(arguments, &original)
+    {
+        return Ok(summary);
+    }
 
-    // 1. Open a copy as the server does at its start. A server that waits for a quorum locks the original.
+    // A server that waits for a quorum locks the original, and opening the data may change it.
+    let new = (!arguments.position_only).then(|| SnapshotWriter::create(&arguments.output));
+    let new = new.transpose()?;
     let copy = WorkingCopy::create(&original, &arguments.output)?;
+    let (mut replay, summary) = apply_log(arguments, &(Arc::new(RealDisk) as _), &copy.0)?;
+    if let Some(new) = new {
+        replay.commit_rest()?;
+        save::write(replay.store.committed(), new)?;
+    }
+    Ok(summary)
+}
+
+/// Needs no copy, but fails if the member is running, or if its log cannot be applied without a write.
+fn read_in_place(arguments: &Arguments, original: &DataDirPaths) -> Result<String, CommandError> {
+    let (_, _lock) = open_read_only(&RealDisk, &original.db)?;
+
+    // As in a copy, the checkpoint of the key index is out of reach, so that every record is read.
+    let paths = DataDirPaths {
+        data: WorkingCopy::dir(&arguments.output),
+        ..original.clone()
+    };
+    Ok(apply_log(arguments, &(Arc::new(ReadOnlyDisk) as _), &paths)?.1)
+}
+
+/// Returns the state at the end of the log, and the summary to print.
+fn apply_log(
+    arguments: &Arguments,
+    disk: &Arc<dyn Disk>,
+    paths: &DataDirPaths,
+) -> Result<(Replay, String), CommandError> {
+    // 1. Open the data as the server does at its start.
     if arguments.database.is_none() {
-        require_undamaged(&*disk, &original.data).map_err(unusable)?;
+        require_undamaged(&**disk, &arguments.data_dir).map_err(unusable)?;
     }
     let (mut replay, entries, commit, owner) = if arguments.without_wal {
-        (open_database_alone(&disk, &copy.0)?, Vec::new(), Index(0), None)
+        (open_database_alone(disk, paths)?, Vec::new(), Index(0), None)
     } else {
         let opened = match &arguments.database {
-            Some(backup) => reopen_with_backup(&disk, &copy.0, backup)?,
-            None => reopen(&disk, &copy.0).map_err(unusable)?,
+            Some(backup) => reopen_with_backup(disk, paths, backup)?,
+            None => reopen(disk, paths).map_err(unusable)?,
         };
         storage::check(opened.store.committed())?;
         let log = opened.initial();
@@ -104,7 +140,6 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     // 4. Apply the rest of the log.
     replay.apply_all(continuation(&entries, committed))?;
     let (last, revision) = (replay.apply_loop.applied(), replay.revision());
-    save::write(replay.store.committed(), new)?;
 
     let summary = json!({
         "cluster_id": cluster_id.map(|id| format!("{id:x}")),
@@ -117,11 +152,11 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
         "other_voters": other_voters,
         "damage": checksums.problem(),
     });
-    Ok(format!("{summary}\n"))
+    Ok((replay, format!("{summary}\n")))
 }
 
-fn reopen(disk: &Arc<dyn Disk>, copy: &DataDirPaths) -> Result<RecoveredDataDir, DataDirError> {
-    member::reopen(disk, copy, SETTINGS, ETCD_VERSION, |_| ())
+fn reopen(disk: &Arc<dyn Disk>, paths: &DataDirPaths) -> Result<RecoveredDataDir, DataDirError> {
+    member::reopen(disk, paths, SETTINGS, ETCD_VERSION, |_| ())
 }
 
 /// Opens `copy` with `backup` in place of its damaged database, which undoes any damage. But the log may not reach back to
@@ -205,8 +240,12 @@ fn unusable(error: DataDirError) -> CommandError {
 struct WorkingCopy(DataDirPaths);
 
 impl WorkingCopy {
+    fn dir(output: &Path) -> PathBuf {
+        with_suffix(output, ".exporting")
+    }
+
     fn create(original: &DataDirPaths, output: &Path) -> Result<WorkingCopy, CommandError> {
-        let dir = with_suffix(output, ".exporting");
+        let dir = WorkingCopy::dir(output);
         fs::create_dir(&dir).map_err(StorageError::io("create", &dir))?;
         let copy = WorkingCopy(DataDirPaths::in_dir(&dir, None));
 

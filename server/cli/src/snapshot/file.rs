@@ -69,8 +69,8 @@ impl SnapshotFile {
         }
     }
 
-    /// Verifies the database with the hash at the end of the file.
-    pub(crate) fn check_hash(&self) -> Result<(), CommandError> {
+    /// Verifies the database with the hash at the end of the file. Returns the SHA-256 of the whole file.
+    pub(crate) fn check_hash(&self) -> Result<[u8; HASH_BYTES], CommandError> {
         let path = self.path.display();
         if !self.has_hash() {
             return Err(CommandError::data(format!(
@@ -88,9 +88,9 @@ impl SnapshotFile {
         self.file
             .read_at(&mut expected, offset)
             .map_err(StorageError::io("read", &self.path))?;
-        let found = hash.finalize();
+        let found = hash.clone().finalize();
         if found[..] == expected {
-            Ok(())
+            Ok(hash.chain_update(expected).finalize().into())
         } else {
             Err(CommandError::data(format!(
                 "{path} is damaged or truncated: its SHA-256 is {}, but the hash at offset \
@@ -174,6 +174,12 @@ impl SnapshotWriter {
         self.hash.update(&self.tail[..known]);
         self.tail.drain(..known);
         Ok(())
+    }
+
+    /// Appends the hash of all that was written.
+    pub(super) fn write_hash(&mut self) -> Result<(), CommandError> {
+        let hash = self.hash.clone().chain_update(&self.tail).finalize();
+        self.write(&hash)
     }
 
     /// Verifies the file, syncs it and gives it its final name. Returns its size.

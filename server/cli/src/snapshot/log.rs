@@ -154,13 +154,13 @@ impl Replay {
         self.commit_rest()
     }
 
-    /// Applies entries of a member's own log.
+    /// Applies entries of a member's own log. The last ones may be left for [`Replay::commit_rest`].
     pub(super) fn apply_all<'a>(&mut self, entries: impl IntoIterator<Item = &'a Entry>) -> Result<(), CommandError> {
         for entry in entries {
             self.apply(entry)?;
             self.apply_loop.take_changes();
         }
-        self.commit_rest()
+        Ok(())
     }
 
     pub(super) fn revision(&self) -> i64 {
@@ -179,7 +179,7 @@ impl Replay {
         }
     }
 
-    fn commit_rest(&mut self) -> Result<(), CommandError> {
+    pub(super) fn commit_rest(&mut self) -> Result<(), CommandError> {
         if self.apply_loop.machine().has_batch() {
             self.commit()?;
         }

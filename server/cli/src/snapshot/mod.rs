@@ -7,11 +7,13 @@ pub(crate) mod file;
 mod history;
 mod log;
 mod pairs;
+mod read_only_disk;
 mod rebuild;
 mod replay;
 mod restore;
 mod save;
 mod status;
+mod verify;
 
 use clap::{Arg, Subcommand};
 
@@ -40,6 +42,8 @@ enum SnapshotCommand {
     Replay(replay::Arguments),
     History(history::Arguments),
     Export(export::Arguments),
+    #[command(hide = true)]
+    Verify(verify::Arguments),
 }
 
 pub(super) fn run(arguments: Arguments) -> Result<String, ToolExit> {
@@ -49,6 +53,7 @@ pub(super) fn run(arguments: Arguments) -> Result<String, ToolExit> {
         SnapshotCommand::Restore(arguments) => restore::run(&arguments)?,
         SnapshotCommand::Replay(arguments) => replay::run(&arguments)?,
         SnapshotCommand::Export(arguments) => export::run(&arguments)?,
+        SnapshotCommand::Verify(arguments) => verify::run(&arguments)?,
         SnapshotCommand::History(arguments) => history::run(&arguments)?,
     })
 }

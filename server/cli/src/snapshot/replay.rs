@@ -10,6 +10,7 @@ use storage::disk::real::RealDisk;
 use super::file::SnapshotWriter;
 use super::log::{Replay, ReplaySources, ScratchDatabase};
 use super::save;
+use super::status::count_keys;
 use crate::output_format::TextOrJson;
 use crate::{CommandError, time_format};
 
@@ -50,6 +51,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     let next = cut.next;
     let revision = apply_loop.machine().view().revision().0;
     let last = apply_loop.applied();
+    let keys = count_keys(apply_loop.machine());
     drop(apply_loop);
     save::write(store.committed(), new)?;
     Ok(match arguments.write_out {
@@ -65,7 +67,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
             let summary = json!({
                 "revision": revision,
                 "index": last.index,
-            "term": last.term,
+                "term": last.term,
+                "keys": keys,
                 "entries": entries,
                 "last": second,
                 "next": next,

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use member::DataDirPaths;
 use serde_json::json;
-use sha2::{Digest, Sha256};
 use storage::disk::real::RealDisk;
 use storage::{BackupReader, Committed, open_read_only};
 
@@ -69,16 +68,14 @@ fn copy(data_dir: &Path, new: SnapshotWriter) -> Result<(), CommandError> {
 
 /// Writes a database as a backup.
 pub(super) fn write(committed: &Committed, mut new: SnapshotWriter) -> Result<(), CommandError> {
-    let mut hash = Sha256::new();
     let mut copy = BackupReader::new(committed)?;
     loop {
         let chunk = copy.read(CHUNK_BYTES)?;
         if chunk.is_empty() {
             break;
         }
-        hash.update(&chunk);
         new.write(&chunk)?;
     }
-    new.write(&hash.finalize())?;
+    new.write_hash()?;
     new.finish().map(drop)
 }

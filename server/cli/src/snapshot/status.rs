@@ -6,7 +6,7 @@ use mvcc::{KeyRange, Revision};
 use state_machine::{StateMachine, schema};
 use storage::disk::Disk;
 use storage::disk::real::RealDisk;
-use storage::{Committed, open_read_only};
+use storage::{Committed, StorageError, open_read_only};
 
 use super::file::{ADVICE, SnapshotFile};
 use crate::output_format::{Column, ColumnValue, OutputFormat, format_columns};
@@ -33,6 +33,34 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     Ok(format_columns(arguments.write_out, &status.columns()))
 }
 
+/// The hash over all buckets, and the number of their pairs.
+pub(super) fn hash_buckets(committed: &Committed) -> Result<(u32, u64), StorageError> {
+    let (mut hash, mut pairs) = (0, 0);
+    for name in committed.bucket_names()? {
+        hash = crc32c::crc32c_append(hash, &name);
+        let Ok(text) = std::str::from_utf8(&name) else {
+            continue;
+        };
+        let Some(bucket) = committed.bucket(text)? else {
+            continue;
+        };
+        bucket.visit(|key, value| {
+            hash = crc32c::crc32c_append(hash, key);
+            hash = crc32c::crc32c_append(hash, value);
+            pairs += 1;
+            Ok::<(), StorageError>(())
+        })?;
+    }
+    Ok((hash, pairs))
+}
+
+/// The number of keys that exist.
+pub(super) fn count_keys(machine: &StateMachine) -> u64 {
+    // This range leaves out the empty key, which records the revision bump of a restore.
+    let count = machine.view().count(&KeyRange::All, None);
+    count.expect("the current revision is readable")
+}
+
 #[derive(Debug, PartialEq, Eq)]
 struct SnapshotStatus {
     hash: u32,
@@ -53,33 +81,13 @@ impl SnapshotStatus {
         storage::check(&committed).map_err(unusable)?;
         let mut status = SnapshotStatus::read(&committed)?;
         if current_keys {
-            // This range leaves out the empty key, which records the revision bump of a restore.
-            status.keys = StateMachine::open(committed, READ_ONLY_SETTINGS)?
-                .view()
-                .count(&KeyRange::All, None)
-                .expect("the current revision is readable")
-                .cast_signed();
+            status.keys = count_keys(&StateMachine::open(committed, READ_ONLY_SETTINGS)?).cast_signed();
         }
         Ok(status)
     }
 
     fn read(committed: &Committed) -> Result<SnapshotStatus, CommandError> {
-        let (mut hash, mut keys) = (0, 0);
-        for name in committed.bucket_names()? {
-            hash = crc32c::crc32c_append(hash, &name);
-            let Ok(text) = std::str::from_utf8(&name) else {
-                continue;
-            };
-            let Some(bucket) = committed.bucket(text)? else {
-                continue;
-            };
-            for pair in bucket.range(&[])? {
-                let (key, value) = pair?;
-                hash = crc32c::crc32c_append(hash, &key);
-                hash = crc32c::crc32c_append(hash, &value);
-                keys += 1;
-            }
-        }
+        let (hash, pairs) = hash_buckets(committed)?;
         let version = match committed.bucket(schema::META)? {
             Some(meta) => meta.get(schema::STORAGE_VERSION)?,
             None => None,
@@ -87,7 +95,7 @@ impl SnapshotStatus {
         Ok(SnapshotStatus {
             hash,
             revision: mvcc::last_record_revision(committed)?,
-            keys,
+            keys: pairs.cast_signed(),
             bytes: committed.size(),
             version: version.map(|text| String::from_utf8_lossy(&text).into_owned()),
         })

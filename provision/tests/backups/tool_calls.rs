@@ -1,0 +1,87 @@
+//! Tests which of the server's tools the commands run. Each call reads a whole database.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use holdfast_tests::tools::holdfast;
+
+use crate::host::{Host, run_command};
+use crate::member::single_member;
+
+/// Runs `provision` with a server that first executes the shell commands `prelude`. Returns the calls of its tools,
+/// except those that read only a few pages.
+fn calls(host: &Host, prelude: &str, arguments: &[&str]) -> Vec<String> {
+    let (server, log) = (host.path("server"), host.path("calls"));
+    let script = format!(
+        "#!/bin/sh\necho \"$*\" >>'{}'\n{prelude}\nexec '{}' \"$@\"\n",
+        log.display(),
+        holdfast().display()
+    );
+    std::fs::write(&server, script).expect("a script");
+    std::fs::set_permissions(&server, std::fs::Permissions::from_mode(0o755)).expect("executable");
+    std::fs::write(&log, "").expect("a log");
+
+    let [backups, state, _] = host.path_flags();
+    run_command(
+        host.command(arguments)
+            .args([backups, state])
+            .arg("--server")
+            .arg(&server),
+    )
+    .expect(0);
+
+    let is_name = |word: &&str| word.bytes().all(|byte| byte.is_ascii_lowercase());
+    let describe = |line: &str| {
+        let name = line.split(' ').take_while(is_name);
+        let flag = line.split(' ').filter(|word| *word == "--position-only");
+        Vec::from_iter(name.chain(flag)).join(" ")
+    };
+    let lines = std::fs::read_to_string(log).expect("the log");
+    let calls = lines.lines().map(describe);
+    calls.filter(|call| !["", "inspect"].contains(&call.as_str())).collect()
+}
+
+fn restore(host: &Host, data: &Path, more: &[&str]) -> Vec<String> {
+    let data = format!("--data-dir={}", data.display());
+    let arguments = ["restore", "--no-service", "--confirm=holdfast-cluster", &data];
+    calls(host, "", &[&arguments, more].concat())
+}
+
+#[test]
+fn backups_and_restores_verify_a_snapshot_in_one_call() {
+    let (_dir, member) = single_member(10, 100);
+    let host = Host::for_member(&member, "");
+    assert_eq!(calls(&host, "", &["backup", "create"]), ["snapshot verify"]);
+    assert_eq!(calls(&host, "", &["backup", "verify"]), ["snapshot verify"]);
+
+    // The status is that of the old database, whose revision the new cluster must exceed.
+    let expected = [
+        "snapshot export --position-only",
+        "snapshot verify",
+        "snapshot status",
+        "snapshot restore",
+        "check",
+    ];
+    let data = member.kill();
+    assert_eq!(restore(&host, &data, &[]), expected);
+    assert_eq!(restore(&host, &data, &[&host.names()[0]]), expected);
+
+    // The restores have neither moved nor changed the backup.
+    host.backup("verify", &["--all"]).expect(0);
+}
+
+#[test]
+fn backup_with_the_tools_of_an_earlier_release_has_the_same_hashes() {
+    let (_dir, member) = single_member(10, 100);
+    member.put("key", "compacted");
+    member.put("key", "kept");
+    member.compact();
+    let host = Host::for_member(&member, "");
+
+    let earlier_release = r#"[ "$2" = verify ] && exit 2"#;
+    assert_eq!(
+        calls(&host, earlier_release, &["backup", "create"]),
+        ["snapshot verify", "snapshot status", "check", "hashkv"]
+    );
+    host.backup("verify", &["--all"]).expect(0);
+}
