@@ -1,5 +1,7 @@
 //! Go's string literals, which etcdctl prints with `-w fields` and reads in transactions.
 
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
+
 /// The bytes that have a letter as their escape sequence.
 const ESCAPES: [(u8, u8); 9] = [
     (0x07, b'a'),
@@ -36,8 +38,10 @@ fn is_printable(letter: char) -> bool {
     if letter.is_ascii() {
         return !letter.is_ascii_control();
     }
-    // Rust escapes the same categories as Go, but also a combining mark if it is the first character.
-    format!("a{letter}").escape_debug().count() == 2
+    !matches!(
+        letter.general_category_group(),
+        GeneralCategoryGroup::Separator | GeneralCategoryGroup::Other
+    )
 }
 
 /// Reads the literal in double quotes or backquotes with which `text` begins. Returns its bytes and the rest.
