@@ -722,6 +722,18 @@ async fn every_tool_prints_json() {
     assert_eq!(untested, [""; 0]);
 }
 
+#[test]
+fn endless_standard_input_is_refused() {
+    for line in ["put key", "txn"] {
+        let mut command = ours(&format!("127.0.0.1:{}", free_port()), line);
+        let result = command
+            .stdin(File::open("/dev/zero").expect("opened"))
+            .output()
+            .expect("it runs");
+        assert_contains(&String::from_utf8_lossy(&result.stderr), "more than 64 MiB");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_fails_if_any_endpoint_is_down_or_has_an_alarm() {
     let member = PRODUCTION

@@ -257,6 +257,13 @@ impl Unpacker {
     }
 
     fn add_mime(&mut self, data: &[u8], position: Position) {
+        // The parser reads the content once for each level, and only then can the levels be counted.
+        if multipart_headers(data) > DEPTH_MAX {
+            return self.push_undecodable(
+                format!("it has more than {DEPTH_MAX} MIME parts with nested parts"),
+                position,
+            );
+        }
         match mailparse::parse_mail(data) {
             Ok(message) => self.add_message(&message, position),
             Err(error) => self.push_undecodable(format!("its MIME is damaged: {error}"), position),
@@ -290,6 +297,14 @@ impl Unpacker {
             self.add_message(part, position);
         }
     }
+}
+
+fn multipart_headers(data: &[u8]) -> usize {
+    let text = String::from_utf8_lossy(data).to_ascii_lowercase();
+    let values = text.split("content-type:").skip(1);
+    values
+        .filter(|value| value.trim_start().starts_with("multipart/"))
+        .count()
 }
 
 pub(super) fn is_settings_header(line: &str) -> bool {

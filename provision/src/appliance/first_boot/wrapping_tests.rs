@@ -215,6 +215,8 @@ fn size_nesting_and_parts_are_bounded() {
     let parts = vec![("", mebibyte.as_slice()); SEED_BYTES_MAX >> 20];
     check_refused(multipart("B", &parts), "more than 16 MiB");
     check_refused((0..20).fold(SCRIPT.to_vec(), |data, _| gzip(&data)), "nested");
+    let level = |depth| format!("Content-Type:\n Multipart/mixed; boundary=b{depth}x\n\n--b{depth}x\n");
+    check_refused(String::from_iter((0..100_000).map(level)), "with nested parts");
     check_refused(multipart("B", &[("", SCRIPT); 101]), "more than 100 parts");
 }
 

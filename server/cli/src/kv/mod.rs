@@ -17,8 +17,8 @@ use holdfast_server::for_tools::prefix_range;
 
 use super::CommandError;
 
-/// No server accepts a larger request: `--max-request-bytes` is below 2 GiB.
-pub(super) const REQUEST_BYTES_MAX: u64 = 2 << 30;
+/// The limit of standard input. By default, a member accepts requests of 1.5 MiB, and etcd warns of a limit above 10 MiB.
+pub(super) const INPUT_BYTES_MAX: u64 = 64 << 20;
 
 /// A key or a range of keys.
 #[derive(clap::Args)]

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use holdfast_server::console::print_error;
 use proto::etcdserverpb::PutRequest;
 
-use super::REQUEST_BYTES_MAX;
+use super::INPUT_BYTES_MAX;
 use super::responses::KvResponse;
 use crate::client::{ClientArguments, Connection, block_on};
 use crate::failover::kv_client;
@@ -106,16 +106,17 @@ fn read_value() -> Result<Vec<u8>, CommandError> {
         print_error("Type the value, and end it with Ctrl-D:");
     }
     let mut value = Vec::new();
-    match io::stdin().take(REQUEST_BYTES_MAX).read_to_end(&mut value) {
+    match io::stdin().take(INPUT_BYTES_MAX + 1).read_to_end(&mut value) {
         Err(error) => Err(CommandError::environment(format!(
             "cannot read the value from standard input: {error}"
         ))),
         Ok(0) => Err(CommandError::usage(
             "no value in the arguments or on standard input; for an empty value, use `holdfast put KEY \"\"`",
         )),
-        Ok(size) if size as u64 == REQUEST_BYTES_MAX => Err(CommandError::usage(
-            "standard input has 2 GiB or more, which no member accepts",
-        )),
+        Ok(size) if size as u64 > INPUT_BYTES_MAX => Err(CommandError::usage(format!(
+            "standard input has more than {} MiB; nothing was sent",
+            INPUT_BYTES_MAX >> 20
+        ))),
         Ok(_) => Ok(value),
     }
 }

@@ -1,21 +1,17 @@
 //! Reads a directory of log archive segments, and maps a point in time to a log index.
 
 use std::fs;
-use std::io::Read;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
-use flate2::read::MultiGzDecoder;
-use prost::Message;
 use proto::holdfastpb::{PastEntry, PastLogResponse, PastMoment};
 use state_machine::LogPosition;
 use storage::StorageError;
 use timespec::timeline::{ClockId, ClockReading, LocateError, Timeline};
 
-use crate::{CommandError, file_kind};
+use super::segment::Segment;
+use crate::CommandError;
 
-const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 /// `raftpb.EntryNormal`
 const NORMAL: u32 = 0;
 
@@ -248,36 +244,19 @@ fn timed_entries(message: &PastLogResponse) -> impl Iterator<Item = (&PastEntry,
     })
 }
 
+/// Holds one message at a time.
 fn for_each_message(
     files: &[PathBuf],
     mut visit: impl FnMut(&Path, &PastLogResponse) -> Result<ControlFlow<()>, CommandError>,
 ) -> Result<(), CommandError> {
     for path in files {
-        let damaged =
-            |error: &dyn std::fmt::Display| CommandError::data(format!("{} is damaged: {error}", path.display()));
-        if path.extension().is_some_and(|extension| extension == "age") {
-            let text = format!("{} is encrypted; use `age --decrypt`", path.display());
-            return Err(CommandError::usage(text));
-        }
-        let mut content = fs::read(path).map_err(StorageError::io("read", path))?;
-        let is_compressed = content.starts_with(&GZIP_MAGIC);
-        if is_compressed {
-            let mut plain = Vec::new();
-            let read = MultiGzDecoder::new(&content[..]).read_to_end(&mut plain);
-            read.map_err(|error| damaged(&error))?;
-            content = plain;
-        }
-        let mut content = Bytes::from(content);
-        while !content.is_empty() {
-            let message = PastLogResponse::decode_length_delimited(&mut content);
-            if message.is_err()
-                && !is_compressed
-                && let Some(error) = file_kind::explain(path, "a segment of the log archive")
-            {
-                return Err(error);
-            }
-            if visit(path, &message.map_err(|error| damaged(&error))?)?.is_break() {
-                return Ok(());
+        let mut segment = Segment::open(path)?;
+        while let Some(message) = segment.next_message()? {
+            let flow = visit(path, &message);
+            if !matches!(flow, Ok(ControlFlow::Continue(()))) {
+                // The checksum of a compressed file is at its end. Damage also explains any error of `visit`.
+                segment.skip_to_end()?;
+                return flow.map(drop);
             }
         }
     }

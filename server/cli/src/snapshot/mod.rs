@@ -12,6 +12,7 @@ mod rebuild;
 mod replay;
 mod restore;
 mod save;
+mod segment;
 mod status;
 mod verify;
 

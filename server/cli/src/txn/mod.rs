@@ -2,18 +2,21 @@
 
 mod syntax;
 
-use std::io::{self, BufRead, BufReader, IsTerminal, Read, StdinLock};
+use std::io::{self, BufRead, BufReader, IsTerminal, Read, StdinLock, Take};
 
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{RequestOp, TxnRequest};
 
 use crate::client::{ClientArguments, Connection, block_on};
 use crate::failover::{ANY_KEY, kv_client};
-use crate::kv::REQUEST_BYTES_MAX;
+use crate::kv::INPUT_BYTES_MAX;
 use crate::kv::output::print_line;
 use crate::kv::responses::KvResponse;
 use crate::output_format::OutputArguments;
 use crate::{CommandError, ToolExit, password};
+
+/// By default, a member accepts 128 lines in each section.
+const LINES_MAX: usize = 50_000;
 
 const EXAMPLE: &str = r#"Example:
   printf '%s\n' 'value("lamp") = "off"' '' 'put lamp on' '' 'get lamp' '' | holdfast txn"#;
@@ -43,7 +46,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), ToolExit> {
         .client
         .prepare_with(|user| password::prompt(user).or_else(password::read))?;
     let mut input = Input {
-        reader: BufReader::with_capacity(1 << 16, io::stdin().lock()),
+        reader: BufReader::with_capacity(1 << 16, io::stdin().lock().take(INPUT_BYTES_MAX + 1)),
         line_number: 0,
         prompts: arguments.interactive,
     };
@@ -68,7 +71,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), ToolExit> {
 }
 
 struct Input {
-    reader: BufReader<StdinLock<'static>>,
+    reader: BufReader<Take<StdinLock<'static>>>,
     /// The number of the line that was read last.
     line_number: usize,
     prompts: bool,
@@ -84,11 +87,15 @@ impl Input {
         let mut items = Vec::new();
         loop {
             let mut line = Vec::new();
-            let read = read_line(&mut self.reader, &mut line);
+            let read = self.reader.read_until(b'\n', &mut line);
             read.map_err(|error| {
                 CommandError::environment(format!("cannot read standard input: {error}; nothing was sent"))
             })?;
             self.line_number += 1;
+            if self.reader.get_ref().limit() == 0 || self.line_number > LINES_MAX {
+                let mebibytes = INPUT_BYTES_MAX >> 20;
+                return Err(self.invalid(&format!("the input has more than {mebibytes} MiB or {LINES_MAX} lines")));
+            }
             if !line.ends_with(b"\n") {
                 let cause =
                     "the input ends too early; end each of the three sections with an empty line, also the last";
@@ -113,16 +120,4 @@ impl Input {
     fn invalid(&self, cause: &str) -> ToolExit {
         CommandError::usage(format!("line {}: {cause}; nothing was sent", self.line_number)).into()
     }
-}
-
-/// Like `read_until`, but returns an error where that would abort for lack of memory.
-fn read_line(reader: &mut impl BufRead, line: &mut Vec<u8>) -> std::io::Result<()> {
-    const STEP_BYTES: usize = 64 << 10;
-    while !line.ends_with(b"\n") && (line.len() as u64) < REQUEST_BYTES_MAX {
-        line.try_reserve(STEP_BYTES)?;
-        if reader.by_ref().take(STEP_BYTES as u64).read_until(b'\n', line)? == 0 {
-            break;
-        }
-    }
-    Ok(())
 }
