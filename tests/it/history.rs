@@ -87,6 +87,21 @@ test_both_products!(history_lists_all_changes_and_compaction_point, EtcdVersion:
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
+async fn limit_keeps_the_newest_changes_of_several_pages() {
+    let member = PRODUCTION.start(Product::Holdfast).await;
+    for number in 0..30 {
+        let put = member.client().put(format!("k/{number}"), vec![b'.'; 400_000]).await;
+        put.expect("a put");
+    }
+    let printed = run_tool(&member, &["history", "k/", "--prefix", "--limit=3", "-w", "json"]).success();
+    let history: serde_json::Value = serde_json::from_str(&printed).expect("JSON");
+    let changes = history["changes"].as_array().expect("a list").iter();
+    assert_eq!(Vec::from_iter(changes.map(|change| &change["revision"])), [31, 30, 29]);
+    assert_eq!(history["left_out"], 27);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn du_sizes_are_exact_across_pagination() {
     for product in available(PRODUCTS) {
         let member = PRODUCTION.start(product).await;

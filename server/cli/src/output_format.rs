@@ -33,8 +33,11 @@ impl OutputArguments {
         if !self.hex {
             return Cow::Borrowed(bytes);
         }
-        let escapes = bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes());
-        Cow::Owned(escapes.collect())
+        let digit = |number: u8| b"0123456789abcdef"[usize::from(number)];
+        let escapes = bytes
+            .iter()
+            .map(|byte| [b'\\', b'x', digit(byte >> 4), digit(byte & 15)]);
+        Cow::Owned(Vec::from_iter(escapes).into_flattened())
     }
 
     /// The ID of a member or a cluster in the format `fields`.

@@ -14,25 +14,36 @@ use crate::client::Connection;
 use crate::{CommandError, time_format};
 
 /// The history of some keys, as returned by a member.
+#[derive(Default)]
 pub(super) struct KeyHistory {
     /// The changes, oldest first.
     pub(super) changes: Vec<PastChange>,
     /// The compaction revision: versions replaced before it are gone. 0 if there was no compaction.
     pub(super) compacted: i64,
     pub(super) newest: i64,
+    /// The number of older changes that a limit has left out.
+    pub(super) left_out: usize,
 }
 
-/// Fetches all changes since a revision that have not been compacted. Returns `None` if the server lacks this API, as
-/// etcd does.
+impl KeyHistory {
+    pub(super) fn keep_newest(&mut self, limit: usize) {
+        let surplus = self.changes.len().saturating_sub(limit);
+        self.changes.drain(..surplus);
+        self.left_out += surplus;
+    }
+}
+
+/// Fetches the newest `limit` changes since a revision that have not been compacted. Returns `None` if the server lacks
+/// this API, as etcd does.
 pub(super) async fn find(
     connection: &Connection,
     keys: &KeySelector,
     from: i64,
+    limit: usize,
 ) -> Result<Option<KeyHistory>, CommandError> {
     let mut client = PastClient::new(connection.channel.clone()).max_decoding_message_size(usize::MAX);
-    let mut changes = Vec::new();
+    let mut found = KeyHistory::default();
     let mut next = Some(PastPlace { revision: from, sub: 0 });
-    let (mut compacted, mut newest) = (0, 0);
     while next.is_some() {
         let request = PastChangesRequest {
             key: keys.key.clone().into(),
@@ -45,16 +56,17 @@ pub(super) async fn find(
             Err(status) if status.code() == Code::Unimplemented => return Ok(None),
             Err(status) => return Err(connection.call_error("return the changes", &status)),
         };
-        changes.extend(response.changes);
-        compacted = response.compact_revision;
-        newest = response.header.map_or(0, |header| header.revision);
+        found.changes.extend(response.changes);
+        found.compacted = response.compact_revision;
+        found.newest = response.header.map_or(0, |header| header.revision);
         next = response.next;
+
+        // Dropping changes moves the others, so it waits until that is worthwhile.
+        if found.changes.len() / 2 >= limit || next.is_none() {
+            found.keep_newest(limit);
+        }
     }
-    Ok(Some(KeyHistory {
-        changes,
-        compacted,
-        newest,
-    }))
+    Ok(Some(found))
 }
 
 /// The last change of each key within these revisions, without its event. Empty if the server is etcd.
@@ -66,7 +78,7 @@ pub(crate) async fn last_changes_in(
     if revisions.is_empty() {
         return Ok(HashMap::new());
     }
-    let found = find(connection, keys, *revisions.start()).await?;
+    let found = find(connection, keys, *revisions.start(), usize::MAX).await?;
     let changes = found.map_or_else(Vec::new, |found| found.changes);
     let last = changes.into_iter().filter_map(|mut change| {
         let pair = change.event.take()?.kv?;

@@ -17,6 +17,7 @@ use serde_json::json;
 use super::changes::{self, KeyHistory};
 use super::{KeySelector, display, resolve_revision, watch_history};
 use crate::client::{ClientArguments, Connection, block_on};
+use crate::kv::output::{JsonObject, json_array};
 use crate::output_format::{TextOrJson, pluralize};
 use crate::{CommandError, ToolExit, time_format};
 
@@ -49,13 +50,10 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<String, ToolExit> {
-    let (mut found, since) = block_on(find(arguments))?;
-    let limit = arguments.limit.map_or(usize::MAX, NonZeroUsize::get);
-    let left_out = found.changes.len().saturating_sub(limit);
-    found.changes.drain(..left_out);
+    let (found, since) = block_on(find(arguments))?;
     Ok(match arguments.write_out {
-        TextOrJson::Simple => format_lines(&found.changes, arguments.prefix) + &footer(&found, since, left_out),
-        TextOrJson::Json => format_json(&found, left_out),
+        TextOrJson::Simple => format_lines(&found.changes, arguments.prefix) + &footer(&found, since),
+        TextOrJson::Json => format_json(&found),
     })
 }
 
@@ -68,12 +66,14 @@ async fn find(arguments: &Arguments) -> Result<(KeyHistory, i64), CommandError> 
     let client = &arguments.client;
     let connection = client.connect_responding(&client.endpoints()).await?;
     let keys = KeySelector::new(&arguments.name, arguments.prefix);
-    let mut found = match changes::find(&connection, &keys, since.saturating_add(1)).await? {
+    let limit = arguments.limit.map_or(usize::MAX, NonZeroUsize::get);
+    let mut found = match changes::find(&connection, &keys, since.saturating_add(1), limit).await? {
         Some(found) => found,
         None => watch_history::find(&connection, &keys).await?,
     };
     let is_wanted = |change: &_| changes::pair(change).is_some_and(|it| it.mod_revision > since);
     found.changes.retain(is_wanted);
+    found.keep_newest(limit);
     let may_be_prefix = found.changes.is_empty() || arguments.name.as_bytes().ends_with(b"/");
     if !arguments.prefix && may_be_prefix && is_prefix(&connection, &arguments.name).await {
         let key = display::key(arguments.name.as_bytes());
@@ -97,8 +97,10 @@ async fn is_prefix(connection: &Connection, key: &OsStr) -> bool {
 }
 
 /// Formats the last line of the output, which explains why no older changes are listed.
-fn footer(found: &KeyHistory, since: i64, left_out: usize) -> String {
-    let compacted = found.compacted;
+fn footer(found: &KeyHistory, since: i64) -> String {
+    let KeyHistory {
+        compacted, left_out, ..
+    } = *found;
     if left_out > 0 {
         format!("{} not shown\n", pluralize(left_out, "older change"))
     } else if compacted > since {
@@ -145,19 +147,18 @@ fn is_deletion(change: &PastChange) -> bool {
     event.is_some_and(|event| event.r#type() == EventType::Delete)
 }
 
-fn format_json(found: &KeyHistory, left_out: usize) -> String {
-    let output = json!({
-        "oldest_revision": found.compacted.max(1),
-        "revision": found.newest,
-        "changes": json_objects(&found.changes),
-        "left_out": left_out,
-    });
+fn format_json(found: &KeyHistory) -> String {
+    let output = JsonObject::default()
+        .always("changes", json_array(json_objects(&found.changes)))
+        .always("left_out", found.left_out)
+        .always("oldest_revision", found.compacted.max(1))
+        .always("revision", found.newest);
     format!("{output}\n")
 }
 
 /// The changes as JSON objects, the newest first.
-pub(crate) fn json_objects(changes: &[PastChange]) -> Vec<serde_json::Value> {
-    let json_objects = changes.iter().rev().filter_map(|change| {
+pub(crate) fn json_objects(changes: &[PastChange]) -> impl Iterator<Item = serde_json::Value> {
+    changes.iter().rev().filter_map(|change| {
         let pair = changes::pair(change)?;
         Some(json!({
             "key": BASE64_STANDARD.encode(&pair.key),
@@ -171,6 +172,5 @@ pub(crate) fn json_objects(changes: &[PastChange]) -> Vec<serde_json::Value> {
             "time_is_upper_bound": change.is_upper_bound,
             "user": (!change.user.is_empty()).then_some(&change.user),
         }))
-    });
-    json_objects.collect()
+    })
 }

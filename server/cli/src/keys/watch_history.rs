@@ -80,6 +80,7 @@ pub(super) async fn find(connection: &Connection, keys: &KeySelector) -> Result<
         changes: changes.collect(),
         compacted,
         newest,
+        left_out: 0,
     })
 }
 

@@ -1,6 +1,6 @@
 //! Responses as etcdctl prints them.
 
-use std::fmt::{self, Display};
+use std::fmt::{self, Display, Write as _};
 use std::io::{self, BufWriter, Write};
 
 use base64::Engine;
@@ -22,12 +22,17 @@ pub(crate) fn print_lines(lines: impl IntoIterator<Item = impl AsRef<[u8]>>) -> 
 }
 
 pub(crate) fn print_line(line: &impl Display) -> Result<(), ToolExit> {
-    print_lines([line.to_string()])
+    let mut stdout = BufWriter::new(io::stdout().lock());
+    let written = writeln!(stdout, "{line}");
+    written.and_then(|()| stdout.flush()).map_err(ToolExit::Output)
 }
 
 /// A JSON object as Go encodes it: the fields keep their order, and most are omitted if they have their zero value.
 #[derive(Default)]
-pub(crate) struct JsonObject(Vec<String>);
+pub(crate) struct JsonObject {
+    /// The text between the braces.
+    fields: String,
+}
 
 impl JsonObject {
     /// An object that begins with the header of a response.
@@ -37,8 +42,15 @@ impl JsonObject {
 
     /// Adds a field whose value is already JSON.
     pub(crate) fn always(mut self, name: &str, json: impl Display) -> JsonObject {
-        self.0.push(format!("\"{name}\":{json}"));
+        append(self.begin_field(name), json);
         self
+    }
+
+    /// Returns the text to which the value must be appended.
+    fn begin_field(&mut self, name: &str) -> &mut String {
+        let separator = if self.fields.is_empty() { "" } else { "," };
+        self.fields.extend([separator, "\"", name, "\":"]);
+        &mut self.fields
     }
 
     pub(crate) fn optional(self, name: &str, json: Option<impl Display>) -> JsonObject {
@@ -57,28 +69,54 @@ impl JsonObject {
         self.optional(name, (!text.is_empty()).then(|| serde_json::Value::from(text)))
     }
 
-    pub(crate) fn list(self, name: &str, items: impl ExactSizeIterator<Item = impl Display>) -> JsonObject {
-        self.optional(name, (items.len() > 0).then(|| json_array(items)))
+    pub(crate) fn list(mut self, name: &str, items: impl ExactSizeIterator<Item = impl Display>) -> JsonObject {
+        if items.len() > 0 {
+            append_array(self.begin_field(name), items);
+        }
+        self
     }
 
     pub(crate) fn texts(self, name: &str, texts: &[String]) -> JsonObject {
         self.list(name, texts.iter().map(|text| serde_json::Value::from(text.as_str())))
     }
 
-    pub(crate) fn bytes(self, name: &str, bytes: &[u8]) -> JsonObject {
-        self.text(name, &BASE64_STANDARD.encode(bytes))
+    pub(crate) fn bytes(mut self, name: &str, bytes: &[u8]) -> JsonObject {
+        if !bytes.is_empty() {
+            // Base64 needs no escapes.
+            let text = self.begin_field(name);
+            text.push('"');
+            BASE64_STANDARD.encode_string(bytes, text);
+            text.push('"');
+        }
+        self
     }
 }
 
 impl Display for JsonObject {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{{{}}}", self.0.join(","))
+        write!(formatter, "{{{}}}", self.fields)
     }
 }
 
 pub(crate) fn json_array(items: impl Iterator<Item = impl Display>) -> String {
-    let items: Vec<String> = items.map(|item| item.to_string()).collect();
-    format!("[{}]", items.join(","))
+    let mut text = String::new();
+    append_array(&mut text, items);
+    text
+}
+
+fn append_array(text: &mut String, items: impl Iterator<Item = impl Display>) {
+    text.push('[');
+    for (index, item) in items.enumerate() {
+        if index > 0 {
+            text.push(',');
+        }
+        append(text, item);
+    }
+    text.push(']');
+}
+
+fn append(text: &mut String, value: impl Display) {
+    write!(text, "{value}").expect("a string takes any text");
 }
 
 pub(crate) fn header_json(header: &ResponseHeader) -> JsonObject {

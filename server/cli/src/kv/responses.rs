@@ -10,7 +10,8 @@ use super::output::{JsonObject, field, header_json, json_array, pair_json, print
 use crate::ToolExit;
 use crate::output_format::{OutputArguments, OutputFormat};
 
-type Lines<'a> = Vec<Cow<'a, [u8]>>;
+/// Each line is formatted only when it is printed.
+type Lines<'a> = Box<dyn Iterator<Item = Cow<'a, [u8]>> + 'a>;
 
 /// A response that can be printed in each format. None has a table, so that format prints the lines of `simple`.
 pub(crate) trait KvResponse {
@@ -27,14 +28,14 @@ pub(crate) trait KvResponse {
     }
 }
 
-fn text(line: &str) -> Cow<'static, [u8]> {
-    Cow::Owned(line.into())
+/// A line of text, and then further lines.
+fn headed<'a>(heading: &str, lines: Lines<'a>) -> Lines<'a> {
+    Box::new(std::iter::once(Cow::Owned(heading.into())).chain(lines))
 }
 
 /// A line for each key and one for its value.
-fn pair_lines<'a>(pairs: impl IntoIterator<Item = &'a KeyValue>, output: OutputArguments) -> Lines<'a> {
-    let lines = |pair: &'a KeyValue| [output.key(&pair.key), output.bytes(&pair.value)];
-    pairs.into_iter().flat_map(lines).collect()
+fn pair_lines<'a>(pairs: impl Iterator<Item = &'a KeyValue> + 'a, output: OutputArguments) -> Lines<'a> {
+    Box::new(pairs.flat_map(move |pair| [output.key(&pair.key), output.bytes(&pair.value)]))
 }
 
 fn pair_fields<'a>(prefix: &str, pairs: impl IntoIterator<Item = &'a KeyValue>, output: OutputArguments) -> String {
@@ -54,7 +55,7 @@ fn pair_fields<'a>(prefix: &str, pairs: impl IntoIterator<Item = &'a KeyValue>, 
 
 impl KvResponse for RangeResponse {
     fn simple(&self, output: OutputArguments) -> Lines<'_> {
-        pair_lines(&self.kvs, output)
+        pair_lines(self.kvs.iter(), output)
     }
 
     fn json(&self) -> JsonObject {
@@ -74,7 +75,7 @@ impl KvResponse for RangeResponse {
 
 impl KvResponse for PutResponse {
     fn simple(&self, output: OutputArguments) -> Lines<'_> {
-        [vec![text("OK")], pair_lines(&self.prev_kv, output)].concat()
+        headed("OK", pair_lines(self.prev_kv.iter(), output))
     }
 
     fn json(&self) -> JsonObject {
@@ -88,11 +89,7 @@ impl KvResponse for PutResponse {
 
 impl KvResponse for DeleteRangeResponse {
     fn simple(&self, output: OutputArguments) -> Lines<'_> {
-        [
-            vec![text(&self.deleted.to_string())],
-            pair_lines(&self.prev_kvs, output),
-        ]
-        .concat()
+        headed(&self.deleted.to_string(), pair_lines(self.prev_kvs.iter(), output))
     }
 
     fn json(&self) -> JsonObject {
@@ -124,12 +121,10 @@ fn parts(txn: &TxnResponse) -> Vec<(&'static str, &dyn KvResponse)> {
 
 impl KvResponse for TxnResponse {
     fn simple(&self, output: OutputArguments) -> Lines<'_> {
-        let mut lines = vec![text(if self.succeeded { "SUCCESS" } else { "FAILURE" })];
-        for (_, part) in parts(self) {
-            lines.push(text(""));
-            lines.extend(part.simple(output));
-        }
-        lines
+        let parts = parts(self)
+            .into_iter()
+            .flat_map(move |(_, part)| headed("", part.simple(output)));
+        headed(if self.succeeded { "SUCCESS" } else { "FAILURE" }, Box::new(parts))
     }
 
     fn json(&self) -> JsonObject {
@@ -150,12 +145,12 @@ impl KvResponse for TxnResponse {
 
 impl KvResponse for WatchResponse {
     fn simple(&self, output: OutputArguments) -> Lines<'_> {
-        let mut lines = Vec::new();
-        for event in &self.events {
-            lines.push(text(event.r#type().as_str_name()));
-            lines.extend(pair_lines(event.prev_kv.iter().chain(&event.kv), output));
-        }
-        lines
+        Box::new(self.events.iter().flat_map(move |event| {
+            headed(
+                event.r#type().as_str_name(),
+                pair_lines(event.prev_kv.iter().chain(&event.kv), output),
+            )
+        }))
     }
 
     fn json(&self) -> JsonObject {

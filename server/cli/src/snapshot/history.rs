@@ -66,7 +66,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
             format!("{lines}{count} in the log after the backup{end}\n")
         }
         TextOrJson::Json => {
-            let output = json!({ "last": replay.second, "changes": history::json_objects(&found) });
+            let output = json!({ "last": replay.second, "changes": Vec::from_iter(history::json_objects(&found)) });
             format!("{output}\n")
         }
     })
