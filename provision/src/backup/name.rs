@@ -2,6 +2,9 @@
 //! just before the snapshot. Names sort by time.
 
 use std::fmt;
+use std::ops::Range;
+
+use time::{Date, Month, UtcDateTime};
 
 /// The parts of a backup's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,12 +27,26 @@ impl fmt::Display for BackupName {
 
 /// Formats a Unix time for use in file names: `20260131T020000Z`.
 pub(crate) fn format_compact(unix_seconds: u64) -> String {
-    timespec::format_utc(unix_seconds).replace(['-', ':'], "")
+    let time = i64::try_from(unix_seconds).map(UtcDateTime::from_unix_timestamp);
+    let Ok(Ok(time)) = time else {
+        return format!("@{unix_seconds}");
+    };
+    let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.as_hms());
+    format!("{year}{:02}{day:02}T{hour:02}{minute:02}{second:02}Z", u8::from(month))
 }
 
-/// The inverse of [`format_compact`]; it also accepts other forms of a time.
+/// The inverse of [`format_compact`]. It accepts no other form of a time.
 pub(super) fn parse_compact(text: &str) -> Option<u64> {
-    timespec::parse(text, u64::MAX).ok()
+    let (date, clock) = text.strip_suffix('Z')?.split_once('T')?;
+    if (date.len(), clock.len()) != (8, 6) || !date.bytes().chain(clock.bytes()).all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+
+    let field = |range: Range<usize>| text[range].parse::<u8>().ok();
+    let month = Month::try_from(field(4..6)?).ok()?;
+    let date = Date::from_calendar_date(text[..4].parse().ok()?, month, field(6..8)?).ok()?;
+    let time = date.with_hms(field(9..11)?, field(11..13)?, field(13..15)?).ok()?;
+    u64::try_from(time.as_utc().unix_timestamp()).ok()
 }
 
 impl BackupName {
@@ -100,6 +117,11 @@ mod tests {
         ) {
             let name = BackupName { unix_seconds, revision };
             prop_assert_eq!(BackupName::parse(&name.to_string()), Some(name));
+        }
+
+        #[test]
+        fn compact_time_is_rfc_3339_without_separators(second in 0..253_000_000_000u64) {
+            prop_assert_eq!(format_compact(second), timespec::format_utc(second).replace(['-', ':'], ""));
         }
     }
 }

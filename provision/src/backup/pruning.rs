@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::json;
 
 use super::ahead::Records;
-use super::catalog::{BackupRepository, HostIdentity, Incarnation, Owner, Place};
+use super::catalog::{BackupRepository, HostIdentity, Incarnation, Listings, Owner, Place};
 use super::retention::{self, Expired, Policy, Protection, PrunePlan, Quality};
 use super::store::StoreError;
 use super::{
@@ -140,7 +140,9 @@ pub(super) fn plan_for_bucket(
     let LocalBackups { spec, dir, state } = local;
     let mut host = HostIdentity::query(spec, spec.data_dir.as_path(), state);
     host.running = Some(id);
-    let repository = BackupRepository::open(&spec.backup, dir, output.bar(PHASE))?.seen_by(&host);
+    let repository = BackupRepository::open(&spec.backup, dir, output.bar(PHASE))?
+        .seen_by(&host)
+        .listing_once(&Listings::default());
     let Some(remote) = &repository.remote else {
         return Ok(PrunePlan::default());
     };
@@ -174,7 +176,7 @@ pub(super) fn plan_for_bucket(
         incarnation.bases.retain(|base| base.remote.is_some());
         policy.archive_bases = needed_by_archive(spec, &incarnation);
 
-        // A read may fail only in this second listing, which then misses the base of the archive.
+        // A backup that the incarnation leaves out may be the base of the archive.
         let is_seen = |name: &BackupName| incarnation.bases.iter().any(|base| base.meta.name == name.to_string());
         for (name, quality) in &mut backups {
             if !matches!(quality, Quality::Invalid | Quality::Foreign) && !is_seen(name) {

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
 use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use flate2::Compression;
@@ -27,6 +28,7 @@ use super::snapshot::{
 };
 use crate::backup::encryption::{self, EncryptionError};
 use crate::backup::store::{Object, Store, StoreError};
+use crate::client::{for_each_concurrently, map_concurrently};
 use crate::clock::{self, Deadline};
 use crate::command::Failure;
 use crate::config::{ClusterId, KeySource, Remote, StoragePrefix};
@@ -49,6 +51,21 @@ pub(crate) struct RemoteBackups<'a> {
     remote: &'a Remote,
     /// Shows the progress of transfers.
     bar: ProgressLine,
+    /// Without it, each listing is new.
+    pub(super) listed: Option<ListedBackups>,
+}
+
+/// The backups of each cluster that has been listed.
+pub(super) type ListedBackups = Arc<Mutex<BTreeMap<StoragePrefix, Vec<RemoteBackupInfo>>>>;
+
+/// A backup as a listing shows it.
+struct BackupFiles {
+    name: BackupName,
+    cluster: StoragePrefix,
+    /// The common prefix of its keys.
+    dir: String,
+    /// The size of each file.
+    files: BTreeMap<String, u64>,
 }
 
 /// A backup in a bucket.
@@ -109,6 +126,7 @@ impl<'a> RemoteBackups<'a> {
             store: open_store(remote)?,
             remote,
             bar,
+            listed: None,
         })
     }
 
@@ -263,75 +281,66 @@ impl<'a> RemoteBackups<'a> {
     /// # Errors
     /// When the bucket cannot be listed.
     pub(crate) fn list(&self, cluster: Option<StoragePrefix>) -> Result<Vec<RemoteBackupInfo>, BackupError> {
-        let prefix = &self.remote.prefix;
         let clusters = match cluster {
             Some(cluster) => vec![cluster],
             None => self.clusters()?,
         };
-        let mut objects = Vec::new();
-        for cluster in clusters {
-            objects.extend(self.store.list(&format!("{prefix}{cluster}/"))?);
+
+        // Another thread that needs the same listing waits for this one.
+        let listed = self.listed.clone().unwrap_or_default();
+        let mut listed = listed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unlisted = clusters.clone();
+        unlisted.retain(|cluster| !listed.contains_key(cluster));
+        let found = self.read_backups(&unlisted)?;
+        listed.extend(unlisted.into_iter().map(|cluster| (cluster, Vec::new())));
+        for backup in found {
+            listed.entry(backup.directory).or_default().push(backup);
         }
-        let mut groups: Vec<_> = group_by_backup(&objects, &self.remote.prefix).into_iter().collect();
+
+        let mut backups = Vec::from_iter(clusters.iter().flat_map(|cluster| listed[cluster].iter().cloned()));
         let now = clock::unix_seconds();
-        groups.sort_by_key(|((name, _), _)| name.sort_key(now));
-        let mut backups = Vec::new();
-        for ((name, cluster), files) in groups {
-            backups.push(self.info(name, cluster, &files)?);
-        }
+        backups.sort_by_cached_key(|backup| {
+            let name = BackupName::parse(&backup.name);
+            (name.map(|name| name.sort_key(now)), backup.directory)
+        });
         Ok(backups)
+    }
+
+    fn read_backups(&self, clusters: &[StoragePrefix]) -> Result<Vec<RemoteBackupInfo>, BackupError> {
+        let (store, listed) = (&self.store, self.list_files(clusters)?);
+        let mut backups = Vec::new();
+        let receive = |backup| {
+            backups.push(backup);
+            self.bar
+                .count("listing the backups", backups.len() as u64, listed.len() as u64);
+        };
+        let read = for_each_concurrently(&listed, |backup| backup.read_info(store), receive);
+        self.bar.clear();
+        read.map(|()| backups)
+    }
+
+    /// The backups of `clusters`, ordered by name.
+    fn list_files(&self, clusters: &[StoragePrefix]) -> Result<Vec<BackupFiles>, BackupError> {
+        let (store, prefix) = (&self.store, &self.remote.prefix);
+        let objects = map_concurrently(clusters, |cluster| store.list(&format!("{prefix}{cluster}/")))?;
+        let groups = group_by_backup(&objects.concat(), prefix).into_iter();
+        let backups = groups.map(|((name, cluster), files)| BackupFiles {
+            name,
+            cluster,
+            dir: self.key(cluster, &name.to_string(), ""),
+            files,
+        });
+        Ok(backups.collect())
     }
 
     /// Whether `cluster` has a verified backup. Unlike [`RemoteBackups::list`], this usually reads only one object.
     pub(crate) fn has_verified(&self, cluster: StoragePrefix) -> Result<bool, BackupError> {
-        let objects = self.store.list(&format!("{}{cluster}/", self.remote.prefix))?;
-        for ((name, _), files) in group_by_backup(&objects, &self.remote.prefix).iter().rev() {
-            if files.contains_key(SUMS) && self.info(*name, cluster, files)?.verified {
+        for backup in self.list_files(&[cluster])?.iter().rev() {
+            if backup.files.contains_key(SUMS) && backup.read_info(&self.store)?.verified {
                 return Ok(true);
             }
         }
         Ok(false)
-    }
-
-    fn info(
-        &self,
-        name: BackupName,
-        cluster: StoragePrefix,
-        files: &BTreeMap<String, u64>,
-    ) -> Result<RemoteBackupInfo, BackupError> {
-        let key = |file: &str| self.key(cluster, &name.to_string(), file);
-        let (meta, unreadable) = match files.contains_key(META).then(|| self.read_meta(&key(META))) {
-            None => (None, None),
-            Some(Ok(meta)) => (Some(meta), None),
-            // A second listing tells one bad object from a bucket that has stopped responding, and from a backup that
-            // another host has just pruned.
-            Some(Err(reason)) => {
-                let exists = self.store.list(&key(""))?.iter().any(|object| object.key == key(META));
-                (None, exists.then_some(reason))
-            }
-        };
-
-        let stored = meta.as_ref().and_then(|meta| meta.stored.as_ref());
-        let size = stored.and_then(|stored| files.get(&stored.file).copied());
-        let verified = stored.is_some_and(|stored| size == Some(stored.size))
-            && files.contains_key(SUMS)
-            && !files.contains_key(DAMAGED);
-        Ok(RemoteBackupInfo {
-            cluster: cluster.cluster,
-            directory: cluster,
-            name: name.to_string(),
-            time: timespec::format_utc(name.unix_seconds),
-            size: size.unwrap_or(0),
-            verified,
-            is_complete: files.contains_key(SUMS),
-            meta,
-            unreadable,
-        })
-    }
-
-    fn read_meta(&self, key: &str) -> Result<BackupMeta, String> {
-        let content = self.store.read_small(key).map_err(|error| error.with_advice())?;
-        serde_json::from_slice(&content).map_err(|error| format!("{key} cannot be parsed: {error}"))
     }
 
     /// Downloads and decrypts a snapshot to the new file `to`, and compares its hashes.
@@ -467,16 +476,59 @@ impl<'a> RemoteBackups<'a> {
     }
 
     pub(crate) fn remove_expired(&self, cluster: StoragePrefix, expired: &Expired) -> Result<(), BackupError> {
-        expired.names().iter().try_for_each(|name| self.remove(cluster, name))
-    }
+        let store = &self.store;
+        let dirs = Vec::from_iter(expired.names().iter().map(|name| self.key(cluster, name, "")));
+        let remove = |dir: &String| {
+            store.remove(&format!("{dir}{SUMS}"))?;
+            store.list(dir)?.iter().try_for_each(|object| store.remove(&object.key))
+        };
 
-    fn remove(&self, cluster: StoragePrefix, name: &str) -> Result<(), BackupError> {
-        self.store.remove(&self.key(cluster, name, SUMS))?;
-        for object in self.store.list(&self.key(cluster, name, ""))? {
-            self.store.remove(&object.key)?;
-        }
-        Ok(())
+        let mut done = 0;
+        let removed = for_each_concurrently(&dirs, remove, |()| {
+            done += 1;
+            self.bar.count("removing backups", done, dirs.len() as u64);
+        });
+        self.bar.clear();
+        Ok(removed?)
     }
+}
+
+impl BackupFiles {
+    fn read_info(&self, store: &Store) -> Result<RemoteBackupInfo, BackupError> {
+        let (files, key) = (&self.files, format!("{}{META}", self.dir));
+        let (meta, unreadable) = match files.contains_key(META).then(|| read_meta(store, &key)) {
+            None => (None, None),
+            Some(Ok(meta)) => (Some(meta), None),
+            // A second listing tells one bad object from a bucket that has stopped responding, and from a backup that
+            // another host has just pruned.
+            Some(Err(reason)) => {
+                let exists = store.list(&self.dir)?.iter().any(|object| object.key == key);
+                (None, exists.then_some(reason))
+            }
+        };
+
+        let stored = meta.as_ref().and_then(|meta| meta.stored.as_ref());
+        let size = stored.and_then(|stored| files.get(&stored.file).copied());
+        let verified = stored.is_some_and(|stored| size == Some(stored.size))
+            && files.contains_key(SUMS)
+            && !files.contains_key(DAMAGED);
+        Ok(RemoteBackupInfo {
+            cluster: self.cluster.cluster,
+            directory: self.cluster,
+            name: self.name.to_string(),
+            time: timespec::format_utc(self.name.unix_seconds),
+            size: size.unwrap_or(0),
+            verified,
+            is_complete: files.contains_key(SUMS),
+            meta,
+            unreadable,
+        })
+    }
+}
+
+fn read_meta(store: &Store, key: &str) -> Result<BackupMeta, String> {
+    let content = store.read_small(key).map_err(|error| error.with_advice())?;
+    serde_json::from_slice(&content).map_err(|error| format!("{key} cannot be parsed: {error}"))
 }
 
 /// Groups the objects by backup, with the size of each file. Objects with other names are ignored.

@@ -467,7 +467,7 @@ impl<'a> Recovery<'a> {
         needed.extend(duplicates);
         needed.sort_by_key(|segment| (segment.first, segment.last));
 
-        let (settings, directory) = (self.repository.settings, self.repository.directory);
+        let storage = self.repository.storage(id)?;
         let bar = self.output.bar(PHASE);
         let job_space = self.space;
         let shares = job_space.map(|space| space.shares()).transpose()?;
@@ -475,13 +475,7 @@ impl<'a> Recovery<'a> {
             Some((space, shares)) => space.require(&shares, shares.missing_to_run(bytes)),
             None => Ok(()),
         };
-        let result = archive::download(
-            || archive::open(settings, directory, id),
-            check_space,
-            &needed,
-            log,
-            &bar,
-        );
+        let result = archive::download(&storage, check_space, &needed, log, &bar);
         bar.clear();
         result
     }

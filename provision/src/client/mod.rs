@@ -41,7 +41,7 @@ pub(crate) use lock::{
 };
 pub(crate) use membership::MembershipClient;
 pub(crate) use metrics::{MemberMetrics, Reclaim, ReclaimRecord, SlowDisk};
-pub(crate) use parallel::parallel_map;
+pub(crate) use parallel::{for_each_concurrently, map_concurrently, parallel_map};
 pub(crate) use peers::{
     BootstrapReady, PeerListing, PeerMember, ProbeResult, READY_PATH, peer_address, probe_peer, reported_date,
     request_listing,

@@ -78,8 +78,8 @@ impl EarlierStore {
     }
 
     /// Whether the listings have a store that may be this host's. It does not wait.
-    pub(crate) fn is_listed(spec: &Spec, output: &Output) -> bool {
-        list(spec, &spec.backup, output).is_ok_and(|(_, stores)| own_data(&identity(spec), &stores).is_some())
+    pub(crate) fn is_listed(spec: &Spec, repository: &BackupRepository<'_>) -> bool {
+        stores_in(spec, repository).is_ok_and(|stores| own_data(&identity(spec), &stores).is_some())
     }
 }
 
@@ -94,13 +94,18 @@ fn without_bucket(spec: &Spec) -> Backup {
     }
 }
 
-/// The incarnations with the cluster's name. No backup is read.
 fn list<'a>(
     spec: &Spec,
     settings: &'a Backup,
     output: &Output,
 ) -> Result<(BackupRepository<'a>, Vec<Incarnation>), BackupError> {
     let repository = BackupRepository::open(settings, settings.dir.as_path(), output.bar("backup"))?;
+    let stores = stores_in(spec, &repository)?;
+    Ok((repository, stores))
+}
+
+/// The incarnations with the cluster's name. No backup is read.
+fn stores_in(spec: &Spec, repository: &BackupRepository<'_>) -> Result<Vec<Incarnation>, BackupError> {
     let mut all = repository.all_incarnations()?;
 
     // Backups from before release 0.1.0 have no name, and clusters may share a bucket.
@@ -108,7 +113,7 @@ fn list<'a>(
         Some(name) => name == spec.token.as_str(),
         None => repository.has_local_files_of(store.id),
     });
-    Ok((repository, all))
+    Ok(all)
 }
 
 fn own_data(host: &HostIdentity, stores: &[Incarnation]) -> Option<String> {

@@ -459,3 +459,28 @@ fn segments_after_an_unreadable_backup_are_kept() {
     keeping("2s").backup("archive", &["--once"]).expect(1);
     assert_eq!(store.requests("DELETE"), Vec::<String>::new());
 }
+
+#[test]
+fn commands_read_each_backup_and_list_the_archive_once() {
+    let (dir, member) = single_member(1, 10);
+    let store = S3Server::plain();
+    let host = host(dir.path(), &member, &store, "");
+    for _ in 0..2 {
+        member.fill(1, 10);
+        host.backup("create", &[]).expect(0);
+    }
+    let oldest = format!("{}/meta.json", host.names()[0]);
+
+    let check = |name: &str, command: &dyn Fn()| {
+        let before = store.requests("GET").len();
+        command();
+        let requests = store.requests("GET").split_off(before);
+        let count = |text: &str| requests.iter().filter(|target| target.contains(text)).count();
+        assert_eq!((count(&oldest), count("%2Flog%2F")), (1, 1), "{name}: {requests:#?}");
+    };
+    check("list", &|| drop(host.backup("list", &[]).expect(0)));
+    check("list --remote", &|| drop(host.backup("list", &["--remote"]).expect(0)));
+    check("status", &|| drop(host.status()));
+    check("create", &|| drop(host.backup("create", &[]).expect(0)));
+    check("prune", &|| drop(host.backup("prune", &[]).expect(0)));
+}

@@ -1,6 +1,7 @@
 //! Unbroken sequences of log segments, and the time spans that they cover. No I/O.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use timespec::timeline::{ClockReading, Timeline};
@@ -11,14 +12,15 @@ use crate::backup::{LogIndex, TimeRange, UnixTime, numbers};
 /// The maximum delay between timestamping an entry and committing it, while a quorum confirms reads.
 const COMMIT_DELAY_MAX: Duration = Duration::from_secs(5);
 
-/// A sequence of segments in which each segment continues the previous one.
+/// A sequence of segments in which each segment continues the previous one. Clones share the segments.
 #[derive(Clone, Debug)]
 pub(crate) struct SegmentChain {
     /// The segments in log order; never empty.
-    segments: Vec<Segment>,
+    segments: Arc<Vec<Segment>>,
+    head: Segment,
     timeline: Timeline,
     /// For each clock reading in `timeline`: its time, and the position of its segment in `segments`.
-    readings: Vec<(UnixTime, usize)>,
+    readings: Arc<Vec<(UnixTime, usize)>>,
     /// The segments of shorter branches that fork from this chain.
     branches: Vec<Segment>,
     /// The time after which a branch contradicts this chain, if one does.
@@ -40,11 +42,11 @@ impl SegmentChain {
     /// branch of a tree becomes the chain. Shorter branches hold the same entries, unless a copy of the data directory
     /// has run alongside the original.
     fn link(segments: &[Segment]) -> Vec<SegmentChain> {
-        let by_checksum: HashMap<SegmentChecksum, Segment> = segments
+        let by_checksum: HashMap<SegmentChecksum, &Segment> = segments
             .iter()
-            .filter_map(|segment| Some((segment.checksum?, *segment)))
+            .filter_map(|segment| Some((segment.checksum?, segment)))
             .collect();
-        let parent = |segment: Segment| by_checksum.get(&segment.previous?).copied();
+        let parent = |segment: Segment| by_checksum.get(&segment.previous?).map(|parent| **parent);
 
         let continued: HashSet<_> = segments.iter().map(|segment| segment.previous).collect();
         let mut leaves: Vec<&Segment> = segments
@@ -79,7 +81,8 @@ impl SegmentChain {
     }
 
     fn new(segments: Vec<Segment>) -> SegmentChain {
-        assert!(!segments.is_empty(), "a chain has segments");
+        let head = segments.iter().max_by_key(|segment| segment.last);
+        let head = *head.expect("a chain has segments");
         let is_linked = segments.windows(2).all(|pair| pair[1].previous == pair[0].checksum);
         assert!(
             is_linked || segments[0].legacy_term.is_some(),
@@ -103,9 +106,10 @@ impl SegmentChain {
             }
         }
         SegmentChain {
-            segments,
+            segments: Arc::new(segments),
+            head,
             timeline,
-            readings,
+            readings: Arc::new(readings),
             branches: Vec::new(),
             diverged_at: None,
         }
@@ -142,8 +146,7 @@ impl SegmentChain {
 
     /// The segment with the last entry.
     pub(crate) fn head(&self) -> Segment {
-        let last = self.segments.iter().max_by_key(|segment| segment.last);
-        *last.expect("a chain has segments")
+        self.head
     }
 
     pub(crate) fn is_legacy(&self) -> bool {
@@ -169,8 +172,13 @@ impl SegmentChain {
     /// The position of the first segment to replay on top of a backup that ends at `index`, and was completed before
     /// `time`. Returns `None` if the chain does not continue that backup.
     pub(crate) fn after_backup(&self, index: LogIndex, time: UnixTime) -> Option<usize> {
-        let position = self.segments.iter().position(|segment| segment.last >= index)?;
-        let segment = self.segments[position];
+        // Only segments of the earlier format can overlap, and so end before their predecessor.
+        let position = if self.is_legacy() {
+            self.segments.iter().position(|segment| segment.last >= index)?
+        } else {
+            self.segments.partition_point(|segment| segment.last < index)
+        };
+        let segment = self.segments.get(position)?;
 
         // A backup cannot be older than its own last entry, nor than the start of a chain that began with it. If it is,
         // the data directory was rolled back in between, and has other entries at the same indexes.

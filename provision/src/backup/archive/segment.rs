@@ -20,6 +20,8 @@ use crate::backup::{LogIndex, UnixTime};
 
 const SUFFIX: &str = ".log.gz";
 const NO_CLOCK: &str = "none";
+/// `FIRST` is padded to this width, so that names sort by it.
+pub(super) const INDEX_DIGITS: usize = 12;
 
 /// A range of log entries whose timestamps come from one clock and do not decrease. Segments sort by their entry
 /// indexes.
@@ -82,7 +84,7 @@ impl fmt::Display for Segment {
 
         write!(
             formatter,
-            "{:012x}-{:x}-",
+            "{:0INDEX_DIGITS$x}-{:x}-",
             self.first.0,
             self.last.next().0 - self.first.0
         )?;
@@ -106,24 +108,29 @@ impl fmt::Display for Segment {
 impl Segment {
     /// Parses a segment's file name. Returns `None` unless the name has exactly the form that [`Segment`] writes.
     pub(crate) fn parse(name: &str) -> Option<Segment> {
-        let number = |text| u64::from_str_radix(text, 16).ok();
         let parts: Vec<&str> = name.strip_suffix(SUFFIX)?.split('-').collect();
-        let segment = match parts[..] {
-            [first, entries, clock, from, seconds, until, entry, previous, checksum] => Segment {
-                first: LogIndex(number(first)?),
-                last: LogIndex(number(first)?.checked_add(number(entries)?)?.checked_sub(1)?),
-                clock: number(clock).map(ClockId),
-                from: UnixTime(parse_compact(from)?),
-                to: UnixTime(parse_compact(from)?.checked_add(number(seconds)?)?),
-                until: NonZeroU64::new(number(until)?).map(|until| UnixTime(until.get())),
-                entry_checksum: EntryChecksum::decode(u32::from_str_radix(entry, 16).ok()?),
-                previous: SegmentChecksum::decode(number(previous)?),
-                checksum: SegmentChecksum::decode(number(checksum)?),
-                legacy_term: None,
-            },
-            _ => format_v2::parse(&parts)?,
+        let [first, entries, clock, from, seconds, until, entry, previous, checksum] = parts[..] else {
+            return format_v2::parse(&parts).filter(|segment| segment.to_string() == name);
         };
-        (segment.to_string() == name).then_some(segment)
+
+        let number = |text| parse_hex(text, 1);
+        let (first, from) = (parse_hex(first, INDEX_DIGITS)?, parse_compact(from)?);
+        Some(Segment {
+            first: LogIndex(first),
+            last: LogIndex(first.checked_add(number(entries)?)?.checked_sub(1)?),
+            clock: if clock == NO_CLOCK {
+                None
+            } else {
+                Some(ClockId(number(clock)?))
+            },
+            from: UnixTime(from),
+            to: UnixTime(from.checked_add(number(seconds)?)?),
+            until: NonZeroU64::new(number(until)?).map(|until| UnixTime(until.get())),
+            entry_checksum: EntryChecksum::decode(u32::try_from(number(entry)?).ok()?),
+            previous: SegmentChecksum::decode(number(previous)?),
+            checksum: SegmentChecksum::decode(number(checksum)?),
+            legacy_term: None,
+        })
     }
 
     /// Returns this segment with its checksum, computed over `content` and the directory name `cluster`.
@@ -153,9 +160,38 @@ impl Segment {
     }
 }
 
+/// Parses a number in lower case that is padded with zeros to exactly `width`, or is longer and has no padding.
+fn parse_hex(text: &str, width: usize) -> Option<u64> {
+    let has_width = text.len() == width || (text.len() > width && !text.starts_with('0'));
+    if !has_width || text.bytes().any(|byte| !matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
+        return None;
+    }
+    u64::from_str_radix(text, 16).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Two names for one segment would let a listing show a segment that cannot be read.
+    #[test]
+    fn edited_name_is_rejected_or_is_the_name_of_its_segment() {
+        for name in [
+            "00000000a001-1f-20000-20240229T235959Z-9-65e11a80-c0ffee-0-123456789abc.log.gz",
+            "1000000000000-0-none-19700101T000000Z-0-0-ffffffff-1-ffffffffffffffff.log.gz",
+        ] {
+            assert_eq!(Segment::parse(name).expect("valid").to_string(), name);
+            for position in 0..name.len() {
+                for text in ["", "0", "1", "6", "f", "A", "+", "-", " ", "é"] {
+                    for rest in [&name[position..], &name[position + 1..]] {
+                        let edited = format!("{}{text}{rest}", &name[..position]);
+                        let parsed = Segment::parse(&edited);
+                        assert!(parsed.is_none_or(|segment| segment.to_string() == edited), "{edited}");
+                    }
+                }
+            }
+        }
+    }
 
     #[test]
     fn segment_names_round_trip_in_both_formats() {

@@ -1,5 +1,6 @@
 //! Segment storage: the backup bucket if one is configured, otherwise the backup directory.
 
+use std::ffi::OsString;
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
@@ -11,6 +12,7 @@ use proto::holdfastpb::PastLogResponse;
 
 use super::super::BackupError;
 use super::super::remote::open_store;
+use super::segment::INDEX_DIGITS;
 use super::{Segment, SegmentChain};
 use crate::backup::encryption::{self, EncryptionError};
 use crate::backup::store::{Object, Store, StoreError};
@@ -95,12 +97,14 @@ impl ArchiveStore<'_> {
             ArchiveLocation::Directory(path) => match fs::read_dir(path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
                 entries => {
-                    let entries = entries.map_err(file_error("read", path.display()))?;
-                    let name = |entry: fs::DirEntry| entry.file_name().into_string().ok();
-                    Ok(parse(entries.filter_map(|entry| name(entry.ok()?))))
+                    let names = entries.and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
+                    let names: Vec<OsString> = names.map_err(file_error("read", path.display()))?;
+                    Ok(parse(names.iter().filter_map(|name| name.to_str())))
                 }
             },
-            ArchiveLocation::Bucket(bucket) => Ok(bucket.parse(&bucket.store.list(&bucket.prefix)?)),
+            ArchiveLocation::Bucket(bucket) => {
+                Ok(bucket.parse(&bucket.store.list_numbered(&bucket.prefix, INDEX_DIGITS)?))
+            }
         }
     }
 
@@ -224,7 +228,7 @@ impl ArchiveStore<'_> {
 
 fn parse(names: impl Iterator<Item = impl AsRef<str>>) -> Vec<Segment> {
     let mut segments: Vec<Segment> = names.filter_map(|it| Segment::parse(it.as_ref())).collect();
-    segments.sort();
+    segments.sort_unstable();
     segments.dedup();
     segments
 }

@@ -16,8 +16,10 @@ mod restore_plan;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
 
 pub(crate) use choice::{BUMP_MIN, candidates, describe, replacement_hints, rivals, successor};
 pub(crate) use copies::CloneSign;
@@ -29,6 +31,7 @@ pub(crate) use ownership::{Division, Owner, Place};
 pub(crate) use restore_plan::{RestorePlan, Unrestorable};
 
 use super::archive::{self, ArchiveStore, SegmentChain};
+use super::remote::ListedBackups;
 use super::{
     BackupError, BackupInfo, BackupMeta, BackupName, RemoteBackupInfo, RemoteBackups, TimeRange, UnixTime, numbers,
 };
@@ -45,6 +48,26 @@ pub(crate) struct BackupRepository<'a> {
     local: Vec<BackupInfo>,
     /// The host whose clones, or whose original, are left out of each incarnation.
     viewer: Option<HostIdentity>,
+    /// Without it, each listing is new.
+    listed_chains: Option<ListedChains>,
+}
+
+type ListedChains = Arc<Mutex<BTreeMap<StoragePrefix, Vec<SegmentChain>>>>;
+
+/// The listings of the bucket and of the log archive, for a command that needs only one view of them. Clones share the
+/// listings. A listing that fails is not kept.
+#[derive(Clone, Default)]
+pub(crate) struct Listings {
+    backups: ListedBackups,
+    chains: ListedChains,
+}
+
+impl RemoteBackups<'_> {
+    /// See [`BackupRepository::listing_once`].
+    pub(crate) fn listing_once(mut self, listings: &Listings) -> Self {
+        self.listed = Some(Arc::clone(&listings.backups));
+        self
+    }
 }
 
 impl Place {
@@ -78,7 +101,15 @@ impl<'a> BackupRepository<'a> {
                 Vec::new()
             },
             viewer: None,
+            listed_chains: None,
         })
+    }
+
+    /// Lists only what `listings` lacks, so later backups and segments may stay unseen.
+    pub(crate) fn listing_once(mut self, listings: &Listings) -> BackupRepository<'a> {
+        self.listed_chains = Some(Arc::clone(&listings.chains));
+        self.remote = self.remote.map(|remote| remote.listing_once(listings));
+        self
     }
 
     /// Leaves out what other machines with a copy of the disk of `host` have stored.
@@ -192,10 +223,20 @@ impl<'a> BackupRepository<'a> {
                 remote: None,
             });
 
-        let chains = SegmentChain::all(&self.storage(id)?.list()?);
+        let chains = self.chains(id)?;
         let mut incarnation = Incarnation::new(id, remote.chain(local).collect(), chains, UnixTime::now());
         incarnation.unusable = unusable;
         Ok(incarnation)
+    }
+
+    fn chains(&self, id: StoragePrefix) -> Result<Vec<SegmentChain>, BackupError> {
+        // Another thread that needs the same listing waits for this one.
+        let listed = self.listed_chains.clone().unwrap_or_default();
+        let mut listed = listed.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(match listed.entry(id) {
+            Entry::Occupied(entry) => entry.get().clone(),
+            Entry::Vacant(entry) => entry.insert(SegmentChain::all(&self.storage(id)?.list()?)).clone(),
+        })
     }
 
     fn unusable_backups(&self, id: StoragePrefix, remote: &[RemoteBackupInfo]) -> Vec<UnusableBackup> {

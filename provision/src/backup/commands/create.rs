@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::common::PHASE;
 use crate::backup::ahead::{self, Records};
-use crate::backup::catalog::{BackupRepository, HostIdentity};
+use crate::backup::catalog::{BackupRepository, HostIdentity, Listings};
 use crate::backup::locations::BackupDirArguments;
 use crate::backup::pruning::{prune_bucket, prune_dir};
 use crate::backup::snapshot::NameSlot;
@@ -262,7 +262,8 @@ fn save(
     let bar = output.bar(PHASE);
     let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
     // If the bucket fails, the upload reports it.
-    let earlier = remote.and_then(|remote| backups_in(remote, &mut client, output).ok());
+    let listings = Listings::default();
+    let earlier = remote.and_then(|remote| backups_in(remote, &listings, &mut client, output).ok());
     let space = arguments.backup_dir.backups(spec, &arguments.test_paths);
     let dir = space.dir;
     let precedes_change = matches!(occasion, Occasion::BeforeChange | Occasion::BeforeUpgrade);
@@ -275,7 +276,7 @@ fn save(
         spec.data_dir.as_path(),
         space.state,
     );
-    let kept_at = check_for_rollback(spec, &host, dir, earlier.as_deref(), &mut client, output);
+    let kept_at = check_for_rollback(spec, &host, dir, earlier.as_deref(), &listings, &mut client, output);
     let earlier = ahead::of_own_past(&host, &earlier.unwrap_or_default());
     let mut incarnations = catalog::recorded_incarnations(space.state);
     // Only the host that has restored the cluster knows the predecessors by itself, and its backups may be pruned.
@@ -435,6 +436,7 @@ fn check_for_rollback(
     host: &HostIdentity,
     dir: &Path,
     in_bucket: Option<&[BackupMeta]>,
+    listings: &Listings,
     client: &mut MemberClient,
     output: &Output,
 ) -> Option<u64> {
@@ -449,7 +451,8 @@ fn check_for_rollback(
     // A bucket that fails is left out, because its client retries for minutes.
     let mut reachable = spec.backup.clone();
     reachable.remote.take_if(|_| in_bucket.is_none());
-    let repository = BackupRepository::open(&reachable, dir, output.bar(PHASE)).map(|found| found.seen_by(host));
+    let repository = BackupRepository::open(&reachable, dir, output.bar(PHASE))
+        .map(|found| found.seen_by(host).listing_once(listings));
     result = result.and(repository.and_then(|found| ahead::check_other_stores(spec, &found, client, &mut records)));
     if in_bucket.is_some() {
         result = result.and(ahead::exchange(&mut records, &spec.backup, host));
@@ -464,8 +467,14 @@ fn check_for_rollback(
 }
 
 /// The backups of the member's incarnation in the bucket.
-fn backups_in(remote: &Remote, client: &mut MemberClient, output: &Output) -> Result<Vec<BackupMeta>, BackupError> {
-    let backups = RemoteBackups::open(remote, output.bar(PHASE))?.list(Some(client.position()?.storage_prefix()))?;
+fn backups_in(
+    remote: &Remote,
+    listings: &Listings,
+    client: &mut MemberClient,
+    output: &Output,
+) -> Result<Vec<BackupMeta>, BackupError> {
+    let bucket = RemoteBackups::open(remote, output.bar(PHASE))?.listing_once(listings);
+    let backups = bucket.list(Some(client.position()?.storage_prefix()))?;
     Ok(backups.into_iter().filter_map(|backup| backup.meta).collect())
 }
 

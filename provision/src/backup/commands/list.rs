@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::backup::catalog::{Incarnation, Lineage};
+use crate::backup::catalog::{Incarnation, Lineage, Listings};
 use crate::backup::locations::{BackupDirArguments, remote_of};
 use crate::backup::replay::{BackupSelection, Recovery};
 use crate::backup::{self, BackupInfo, RemoteBackupInfo, RemoteBackups};
@@ -91,9 +91,9 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
         unverified += usize::from(fault.is_some());
         output.line(&format!("{time}  {size:>10}  {rest}{note}"));
     };
-    let mut unreadable = Vec::new();
+    let (mut unreadable, listings) = (Vec::new(), Listings::default());
     let (count, location) = if arguments.remote {
-        let remote = RemoteBackups::open(remote_of(spec)?, output.bar("backup"))?;
+        let remote = RemoteBackups::open(remote_of(spec)?, output.bar("backup"))?.listing_once(&listings);
         let backups = remote.list(None)?;
         for backup in &backups {
             output.event(json!(BackupLine { backup }));
@@ -133,7 +133,8 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
     let mut spans = Vec::new();
     let is_archived = is_archived(spec, directory);
     if is_archived || arguments.remote {
-        let recovery = Recovery::open(spec, directory, spec.data_dir.as_path(), &arguments.test_paths, output)?;
+        let mut recovery = Recovery::open(spec, directory, spec.data_dir.as_path(), &arguments.test_paths, output)?;
+        recovery.repository = recovery.repository.listing_once(&listings);
         for incarnation in &incarnations(&recovery, arguments.remote)? {
             spans.extend(show_spans(incarnation, output));
         }

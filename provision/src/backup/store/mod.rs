@@ -6,6 +6,7 @@
 mod credentials;
 mod error;
 mod open;
+mod ranges;
 mod signer;
 mod stall;
 #[cfg(test)]
@@ -41,7 +42,7 @@ trait Bucket: ObjectStore + PaginatedListStore {}
 
 impl<B: ObjectStore + PaginatedListStore> Bucket for B {}
 
-/// Access to a bucket.
+/// Access to a bucket. Several threads can use it at once.
 #[derive(Debug)]
 pub(crate) struct Store {
     runtime: tokio::runtime::Runtime,
@@ -56,6 +57,15 @@ pub(crate) struct Store {
 pub(crate) struct Object {
     pub(crate) key: String,
     pub(crate) size: u64,
+}
+
+impl From<ObjectMeta> for Object {
+    fn from(object: ObjectMeta) -> Object {
+        Object {
+            key: object.location.into(),
+            size: object.size,
+        }
+    }
 }
 
 impl Store {
@@ -189,6 +199,23 @@ impl Store {
         self.sorted(prefix, self.bucket.list(below.as_ref()))
     }
 
+    /// Like [`Store::list`], but faster for many objects whose names begin with a number of `digits` hexadecimal digits.
+    pub(crate) fn list_numbered(&self, prefix: &str, digits: usize) -> Result<Vec<Object>, StoreError> {
+        let fetch = |after: Option<&str>, page_token| {
+            let options = PaginatedListOptions {
+                offset: after.map(str::to_owned),
+                page_token,
+                ..PaginatedListOptions::default()
+            };
+            let page = self.execute(prefix, self.bucket.list_paginated(Some(prefix), options))?;
+            Ok(ranges::Page {
+                objects: page.result.objects.into_iter().map(Object::from).collect(),
+                token: page.page_token.filter(|token| !token.is_empty()),
+            })
+        };
+        ranges::list(prefix, digits, fetch)?.map_or_else(|| self.list(prefix), Ok)
+    }
+
     /// The objects below `prefix` whose keys sort after `key`, ordered by key. `key` includes the prefix, and need not
     /// exist.
     pub(crate) fn list_after(&self, prefix: &str, key: &str) -> Result<Vec<Object>, StoreError> {
@@ -205,11 +232,7 @@ impl Store {
         prefix: &str,
         listing: BoxStream<'_, Result<ObjectMeta, Error>>,
     ) -> Result<Vec<Object>, StoreError> {
-        let objects = listing.map_ok(|object| Object {
-            key: object.location.into(),
-            size: object.size,
-        });
-        let mut objects: Vec<Object> = self.execute(prefix, objects.try_collect())?;
+        let mut objects: Vec<Object> = self.execute(prefix, listing.map_ok(Object::from).try_collect())?;
         objects.sort_by(|left, right| left.key.cmp(&right.key));
         Ok(objects)
     }

@@ -166,3 +166,37 @@ fn test_s3_server_enforces_amazon_signing_and_checksum_rules() {
     let error = store.execute("a", upload.complete()).expect_err("small parts");
     assert!(error.to_string().contains("EntityTooSmall"), "{error}");
 }
+
+#[test]
+fn concurrent_requests_each_get_their_own_failure() {
+    let (server, store) = open(S3Options::default());
+    put_all(&store, &["readable", "archived"]);
+    server.archive(Some("archived"));
+
+    let keys = [("readable", 200), ("archived", 403), ("missing", 404)].repeat(30);
+    let statuses = crate::client::map_concurrently(&keys, |(key, _)| match store.read_small(key) {
+        Ok(_) => Ok((*key, 200)),
+        Err(StoreError::Refused { status, .. }) => Ok((*key, status)),
+        Err(error) => Err(error),
+    });
+    assert_eq!(statuses.expect("responses"), keys);
+}
+
+#[test]
+fn numbered_listing_of_several_pages_equals_the_plain_one() {
+    let (server, store) = open(S3Options::default());
+    put_all(&store, &["log/first", "logs/other"]);
+    let first = server.objects("first").pop().expect("a file");
+    for number in 0..1100 {
+        std::fs::write(first.with_file_name(format!("{number:04x}-a")), "").expect("written");
+    }
+
+    let listed = store.list_numbered("log/", 4).expect("listed");
+    assert!(
+        server
+            .requests("GET")
+            .iter()
+            .any(|target| target.contains("start-after"))
+    );
+    assert_eq!((listed.len(), listed), (1101, store.list("log/").expect("listed")));
+}

@@ -1,9 +1,11 @@
 //! The HTTP transport for `object_store`. It sends each request on a new connection, and records the cause when a
 //! request fails.
 
+use std::collections::HashMap;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::thread::ThreadId;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -73,10 +75,16 @@ struct TransportState {
     authority: String,
     tls: Option<Arc<ClientConfig>>,
     proxy: Option<Url>,
-    failure: Mutex<Option<RequestFailure>>,
-    /// The number of failures since the last other response.
-    failures: AtomicU32,
+    /// A thread makes one request at a time, and polls it itself. Threads without a failure have no entry.
+    failures: Mutex<HashMap<ThreadId, Failures>>,
     keeps_versions: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Failures {
+    last: Option<RequestFailure>,
+    /// The number of failures since the last other response.
+    count: u32,
 }
 
 impl HttpTransport {
@@ -99,8 +107,7 @@ impl HttpTransport {
                 _ => None,
             },
             proxy: remote.proxy.clone(),
-            failure: Mutex::new(None),
-            failures: AtomicU32::new(0),
+            failures: Mutex::default(),
             keeps_versions: AtomicBool::new(false),
         })))
     }
@@ -119,18 +126,25 @@ impl HttpTransport {
         self.0.keeps_versions.load(Ordering::Relaxed)
     }
 
-    /// Why the last request failed, if it did.
+    /// Why the last request of this thread failed, if it did.
     pub(super) fn last_failure(&self) -> Option<RequestFailure> {
-        self.failure().take()
+        self.with_failures(|failures| failures.last.take())
     }
 
     fn record_failure(&self, failure: Option<RequestFailure>) {
-        *self.failure() = failure;
+        self.with_failures(|failures| failures.last = failure);
     }
 
-    fn failure(&self) -> MutexGuard<'_, Option<RequestFailure>> {
-        let locked = self.0.failure.lock();
-        locked.unwrap_or_else(PoisonError::into_inner)
+    /// Calls `access` with the failures of this thread.
+    fn with_failures<T>(&self, access: impl FnOnce(&mut Failures) -> T) -> T {
+        let thread = std::thread::current().id();
+        let mut all = self.0.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut own = all.remove(&thread).unwrap_or_default();
+        let result = access(&mut own);
+        if own.last.is_some() || own.count > 0 {
+            all.insert(thread, own);
+        }
+        result
     }
 
     /// The endpoint of a request: the store, or a credential service.
@@ -243,19 +257,20 @@ impl HttpConnector for HttpTransport {
 #[async_trait]
 impl HttpService for HttpTransport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let resumes = matches!(*self.failure(), Some(RequestFailure::Interrupted { .. }));
+        let resumes = self.with_failures(|failures| matches!(failures.last, Some(RequestFailure::Interrupted { .. })));
         if resumes {
             self.count_failure()?;
         }
         let response = self.attempt(request).await;
-        let is_throttled = self.failure().as_ref().is_some_and(RequestFailure::is_throttling);
+        let is_throttled =
+            self.with_failures(|failures| failures.last.as_ref().is_some_and(RequestFailure::is_throttling));
         let has_failed = !response
             .as_ref()
             .is_ok_and(|it| !it.status().is_server_error() && it.status() != StatusCode::REQUEST_TIMEOUT);
         if has_failed && !is_throttled {
             self.count_failure()?;
         } else if !resumes {
-            self.0.failures.store(0, Ordering::Relaxed);
+            self.with_failures(|failures| failures.count = 0);
         }
         response
     }
@@ -265,10 +280,13 @@ impl HttpTransport {
     /// Fails, with a kind of error that the library does not retry, after too many failures in a row. The recorded
     /// failure has the cause.
     fn count_failure(&self) -> Result<(), HttpError> {
-        if self.0.failures.fetch_add(1, Ordering::Relaxed) + 1 < FAILURES_MAX {
+        let count = self.with_failures(|failures| {
+            failures.count = (failures.count + 1) % FAILURES_MAX;
+            failures.count
+        });
+        if count > 0 {
             return Ok(());
         }
-        self.0.failures.store(0, Ordering::Relaxed);
         let cause = std::io::Error::other("too many failures");
         Err(HttpError::new(HttpErrorKind::Unknown, cause))
     }

@@ -22,6 +22,7 @@ use self::part::Part;
 use super::evidence::{Evidence, Verdict};
 use super::observation::{Extended, Local, Observed, Obstacles, Unit};
 use super::{Condition, DiskLoss, Observation, Peer};
+use crate::backup::catalog::Listings;
 use crate::checks::{self, DataState, data_state};
 use crate::client::net::{NoResponse, Reason};
 use crate::command::{CommandError, Failure};
@@ -117,8 +118,11 @@ impl<'a> Observer<'a> {
         let signer = is_extended.then(|| Part::start(spec, |spec| Ok(trial_renewal(spec))));
         let list_bucket = |spec: &Spec| stored::list_bucket(spec).map_err(|error| error.with_advice());
         let bucket = (is_full && spec.backup.remote.is_some()).then(|| Part::start(spec, list_bucket));
-        let listed = is_full.then(|| Part::start(spec, stored::list));
-        let other_store = is_full.then(|| Part::start(spec, stored::find_other_store));
+        let listings = Listings::default();
+        let (for_spans, for_other_store) = (listings.clone(), listings.clone());
+        let listed = is_full.then(|| Part::start(spec, move |spec| stored::list(spec, &for_spans)));
+        let other_store =
+            is_full.then(|| Part::start(spec, move |spec| stored::find_other_store(spec, &for_other_store)));
         let proposal = is_full.then(|| Part::start(spec, move |spec| evidence::ask_member(spec, deployed_users)));
         let operation = is_full.then(|| Part::start(spec, move |spec| evidence::operation(spec, process)));
         let crashes = tests_start.then(|| Part::start(spec, |_| evidence::crashes()));
@@ -196,7 +200,8 @@ impl<'a> Observer<'a> {
         Observation {
             condition,
             // After a reinstallation, only the bucket remembers that the host has served.
-            has_served: has_served || (matches!(bucket, Some(Ok(_))) && stored::has_backup_of_lost_host(spec)),
+            has_served: has_served
+                || (matches!(bucket, Some(Ok(_))) && stored::has_backup_of_lost_host(spec, &listings)),
             cluster: members.cluster,
             member: members.member,
             voters: members.voters,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::TIMEOUT;
 use crate::backup::ahead::{self, Ahead};
-use crate::backup::catalog::{BackupRepository, CloneSign, HostIdentity, Incarnation};
+use crate::backup::catalog::{BackupRepository, CloneSign, HostIdentity, Incarnation, Listings};
 use crate::backup::{self, BackupError, UnixTime};
 use crate::client::{MemberAddress, MemberClient};
 use crate::command::Failure;
@@ -16,7 +16,7 @@ use crate::diagnosis::observation::Observed;
 use crate::host::disk::backup_place::{is_archived, is_on_data_disk};
 use crate::host::maintenance::{self, ArchiveState};
 use crate::host::unit_state;
-use crate::output::Output;
+use crate::progress::ProgressLine;
 use crate::survey::EarlierStore;
 use crate::{clock, paths};
 
@@ -36,7 +36,7 @@ fn archive_age_max(spec: &Spec) -> u64 {
     (ARCHIVE_AGE_MAX + spec.backup.archive.interval.as_duration()).as_secs()
 }
 
-pub(super) fn list(spec: &Spec) -> Observed<Stored> {
+pub(super) fn list(spec: &Spec, listings: &Listings) -> Observed<Stored> {
     let member = MemberClient::connect_for_probe(&MemberAddress::local(spec), TIMEOUT);
     let position = member.and_then(|mut member| member.position()).ok();
     let host = HostIdentity::new(
@@ -45,7 +45,7 @@ pub(super) fn list(spec: &Spec) -> Observed<Stored> {
         spec.data_dir.as_path(),
         Path::new(paths::MAINTENANCE_DIR),
     );
-    let lineage = repository(spec).and_then(|repository| repository.seen_by(&host).lineage(&host));
+    let lineage = repository(spec, listings).and_then(|repository| repository.seen_by(&host).lineage(&host));
     let lineage = lineage.map_err(|error| error.with_advice())?;
 
     let current = lineage.incarnations.last().filter(|last| last.replaced_at.is_none());
@@ -156,18 +156,14 @@ pub(super) fn archive_verdict(
     })
 }
 
-pub(super) fn find_other_store(spec: &Spec) -> Observed<(Option<Ahead>, Option<CloneSign>)> {
-    let found = repository(spec).and_then(|repository| ahead::undecided_in(spec, repository));
+pub(super) fn find_other_store(spec: &Spec, listings: &Listings) -> Observed<(Option<Ahead>, Option<CloneSign>)> {
+    let found = repository(spec, listings).and_then(|repository| ahead::undecided_in(spec, repository));
     found.map_err(|error| error.with_advice())
 }
 
-/// An output that shows no progress.
-fn quiet() -> Output {
-    Output::from_process(true)
-}
-
-fn repository(spec: &Spec) -> Result<BackupRepository<'_>, BackupError> {
-    BackupRepository::open(&spec.backup, spec.backup.dir.as_path(), quiet().bar("status"))
+fn repository<'a>(spec: &'a Spec, listings: &Listings) -> Result<BackupRepository<'a>, BackupError> {
+    let hidden = ProgressLine::new("status", false);
+    Ok(BackupRepository::open(&spec.backup, spec.backup.dir.as_path(), hidden)?.listing_once(listings))
 }
 
 #[derive(Clone)]
@@ -178,7 +174,9 @@ pub(super) struct Bucket {
 }
 
 pub(super) fn list_bucket(spec: &Spec) -> Result<Bucket, BackupError> {
-    let remote = repository(spec)?.remote.expect("a bucket is configured");
+    let remote = repository(spec, &Listings::default())?
+        .remote
+        .expect("a bucket is configured");
     let stores = remote.clusters()?;
 
     // The member may hang, so it is asked only if its directory does not identify the store.
@@ -201,8 +199,9 @@ pub(super) fn list_bucket(spec: &Spec) -> Result<Bucket, BackupError> {
     })
 }
 
-pub(super) fn has_backup_of_lost_host(spec: &Spec) -> bool {
-    spec.cluster == Cluster::Single && EarlierStore::is_listed(spec, &quiet())
+pub(super) fn has_backup_of_lost_host(spec: &Spec, listings: &Listings) -> bool {
+    spec.cluster == Cluster::Single
+        && repository(spec, listings).is_ok_and(|found| EarlierStore::is_listed(spec, &found))
 }
 
 #[cfg(test)]
