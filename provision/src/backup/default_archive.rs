@@ -18,9 +18,9 @@ use super::catalog::{BackupRepository, recorded_incarnations};
 use super::retention::Removable;
 use super::{BackupError, BackupInfo, BackupName, LocalBackups, UnixTime, snapshot};
 use crate::config::{ByteSize, Spec, StoragePrefix, TimeSpan};
-use crate::desired::space::{FileSystem, Shares};
+use crate::desired::space::{DiskUsage, Shares};
 use crate::host::disk::backup_place::is_archived;
-use crate::host::disk::measure::allocated_bytes;
+use crate::host::disk::measure::{Allocation, allocated_bytes};
 use crate::host::{Ownership, file_error, replace_file};
 use crate::output::{Output, StepStatus};
 use crate::progress::ProgressLine;
@@ -102,10 +102,9 @@ impl LocalBackups<'_> {
         database: ByteSize,
         peak: &mut DatabasePeak,
     ) -> Result<ArchiveUsage, BackupError> {
-        let (mut segments, mut segment_count) = (0, 0);
+        let mut segments = Allocation::default();
         for id in self.archived_stores()? {
-            segments += allocated_bytes(&archive::local_path(self.dir, id));
-            segment_count += archive::open(&self.spec.backup, self.dir, id)?.list()?.len() as u64;
+            segments.add(&archive::local_path(self.dir, id));
         }
 
         let own_part = format!(".{}{}", self.author().id, snapshot::PART);
@@ -124,16 +123,17 @@ impl LocalBackups<'_> {
         }
         peak.bytes = peak.bytes.max(database.bytes());
 
-        let available = FileSystem::of(self.dir)?.available.bytes();
+        let server = DiskUsage::without_backups(self.spec, self.dir)?;
+        let available = server.file_system.available.bytes();
         Ok(ArchiveUsage {
-            free: (available + temporary).saturating_sub(self.shares()?.server_growth().bytes()),
+            free: (available + temporary).saturating_sub(server.divide(self.spec).server_growth().bytes()),
             free_inodes: if inodes.files() == 0 {
                 u64::MAX
             } else {
                 inodes.files_available()
             },
-            segments,
-            segment_count,
+            segments: segments.bytes,
+            segment_count: segments.files,
             bases: self.stored_bytes(&self.bases_among(&own)),
             database: database.bytes(),
             peak: peak.bytes,

@@ -28,7 +28,11 @@ pub(crate) fn check_free_space(dir: &Path, size: ByteSize) -> Result<(), BackupE
 impl LocalBackups<'_> {
     /// The files of other hosts count like those of other programs.
     pub(super) fn shares(&self) -> Result<Shares, BackupError> {
-        let mut usage = DiskUsage::measure(self.spec, self.dir)?;
+        self.shares_of(DiskUsage::measure(self.spec, self.dir)?)
+    }
+
+    /// `usage` is that of the directory's file system.
+    fn shares_of(&self, mut usage: DiskUsage) -> Result<Shares, BackupError> {
         let division = self.divide()?;
         let stores = |backups: &[BackupInfo]| {
             BTreeSet::from_iter(
@@ -165,7 +169,10 @@ impl LocalBackups<'_> {
     /// The oldest backups that take the server's share, if each frees its size. None if the disk would be full without
     /// them too.
     pub(super) fn in_servers_share(&self) -> Result<Vec<Candidate>, BackupError> {
-        let shares = self.shares()?;
+        self.beyond(&self.shares()?)
+    }
+
+    fn beyond(&self, shares: &Shares) -> Result<Vec<Candidate>, BackupError> {
         if shares.missing_to_keep(0) == 0 {
             return Ok(Vec::new());
         }
@@ -191,9 +198,9 @@ impl LocalBackups<'_> {
         self.displace(&|shares| shares.missing_to_keep(0), output)
     }
 
-    /// The size of [`LocalBackups::in_servers_share`].
-    pub(crate) fn prunable_bytes(&self) -> Result<u64, BackupError> {
-        Ok(total_bytes(&self.in_servers_share()?))
+    /// The size of [`LocalBackups::in_servers_share`]. `usage` is that of the directory's file system.
+    pub(crate) fn prunable_bytes(&self, usage: DiskUsage) -> Result<u64, BackupError> {
+        Ok(total_bytes(&self.beyond(&self.shares_of(usage)?)?))
     }
 
     /// Removes the [`LocalBackups::expired`] backups.

@@ -170,7 +170,9 @@ fn disk(spec: &Spec, dir: &Path, errors: &mut ReadErrors) -> Option<Disk> {
     let (shares, file_system) = (usage.divide(spec), usage.file_system);
     let backups = LocalBackups::configured(spec);
     let has_backups = usage.backups.is_some_and(|size| size.bytes() > 0);
-    let prunable = has_backups.then(|| errors.keep(backups.prunable_bytes())).flatten();
+    let prunable = has_backups
+        .then(|| errors.keep(backups.prunable_bytes(usage.clone())))
+        .flatten();
 
     let own = [
         ("the database", usage.database),
@@ -431,7 +433,8 @@ fn backups(
     });
 
     let failed_drill = drill.filter(|drill| spec.drill.enabled && !drill.passed);
-    let set_aside = errors.keep(DiskUsage::measure(spec, spec.backup.dir.as_path()).map(|usage| usage.set_aside));
+    let set_aside =
+        errors.keep(DiskUsage::without_backups(spec, spec.backup.dir.as_path()).map(|usage| usage.set_aside));
     let is_listed = listed.is_ok();
     let backups = Backups {
         set_aside: set_aside.into_iter().flatten().map(|(path, _)| path).collect(),

@@ -1,5 +1,6 @@
 //! Measures a file system, and the files of the appliance on it. Writes nothing, so it works on a full disk.
 
+use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -38,25 +39,29 @@ impl FileSystem {
 }
 
 impl DiskUsage {
-    /// Measures the file system of `dir`.
+    /// Measures the file system of `dir`. That examines every segment of an archive there.
     pub(crate) fn measure(spec: &Spec, dir: &Path) -> Result<DiskUsage, HostError> {
-        let (data, backups) = (spec.data_dir.as_path(), spec.backup.dir.as_path());
+        let backups = spec.backup.dir.as_path();
+        Ok(DiskUsage {
+            backups: size_if_on(dir, backups, |name| {
+                name.starts_with("holdfast-") || name.ends_with(".scratch")
+            }),
+            archive: size_if_on(dir, backups, |name| name == "log"),
+            is_archive_default: spec.backup.archive.is_default && is_archived(spec, backups),
+            ..DiskUsage::without_backups(spec, dir)?
+        })
+    }
+
+    /// Like [`DiskUsage::measure`], as if the backups and the archive were on another file system.
+    pub(crate) fn without_backups(spec: &Spec, dir: &Path) -> Result<DiskUsage, HostError> {
+        let data = spec.data_dir.as_path();
         let log = spec
             .wal_dir
             .as_ref()
             .map_or_else(|| data.join("member/wal"), |wal| wal.as_path().to_owned());
-        let size_if_here = |parent: &Path, is_counted: fn(&str) -> bool| {
-            let bytes = || {
-                entries(parent, is_counted)
-                    .iter()
-                    .map(|path| allocated_bytes(path))
-                    .sum()
-            };
-            have_same_space(parent, dir).then(|| ByteSize::from_bytes(bytes()))
-        };
 
         // The backup directory may have unrelated files too.
-        let mut set_aside = entries(backups, |name| {
+        let mut set_aside = entries(spec.backup.dir.as_path(), |name| {
             let prefixes = ["before-recovery-", "before-upgrade-", "given-up-"];
             prefixes.iter().any(|prefix| name.starts_with(prefix))
         });
@@ -71,17 +76,26 @@ impl DiskUsage {
         let with_size = |path: &PathBuf| (path.display().to_string(), ByteSize::from_bytes(allocated_bytes(path)));
 
         Ok(DiskUsage {
-            database: size_if_here(&data.join("member/snap"), |name| name == "db"),
-            log: size_if_here(&log, |name| name.ends_with(".wal") || name.ends_with(".tmp")),
-            backups: size_if_here(backups, |name| {
-                name.starts_with("holdfast-") || name.ends_with(".scratch")
-            }),
-            archive: size_if_here(backups, |name| name == "log"),
-            is_archive_default: spec.backup.archive.is_default && is_archived(spec, backups),
+            database: size_if_on(dir, &data.join("member/snap"), |name| name == "db"),
+            log: size_if_on(dir, &log, |name| name.ends_with(".wal") || name.ends_with(".tmp")),
+            backups: None,
+            archive: None,
+            is_archive_default: false,
             set_aside: set_aside.iter().map(with_size).collect(),
             file_system: FileSystem::of(dir)?,
         })
     }
+}
+
+/// The size of the counted entries of `parent`, if that is on the file system of `dir`.
+fn size_if_on(dir: &Path, parent: &Path, is_counted: fn(&str) -> bool) -> Option<ByteSize> {
+    let bytes = || {
+        entries(parent, is_counted)
+            .iter()
+            .map(|path| allocated_bytes(path))
+            .sum()
+    };
+    have_same_space(parent, dir).then(|| ByteSize::from_bytes(bytes()))
 }
 
 /// `path` itself, or the nearest directory above it that exists.
@@ -151,11 +165,36 @@ fn entries(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
         .collect()
 }
 
-/// The server and the jobs remove files at any time, so one that cannot be read counts as empty.
 pub(crate) fn allocated_bytes(path: &Path) -> u64 {
-    match path.symlink_metadata() {
-        Ok(metadata) if metadata.is_dir() => entries(path, |_| true).iter().map(|path| allocated_bytes(path)).sum(),
-        Ok(metadata) => metadata.blocks() * 512,
-        Err(_) => 0,
+    let mut allocation = Allocation::default();
+    allocation.add(path);
+    allocation.bytes
+}
+
+/// The number and the size of files.
+#[derive(Default)]
+pub(crate) struct Allocation {
+    pub(crate) files: u64,
+    pub(crate) bytes: u64,
+}
+
+impl Allocation {
+    /// Adds a file, or all files below a directory.
+    pub(crate) fn add(&mut self, path: &Path) {
+        self.add_examined(path.symlink_metadata(), &|| path.to_owned());
+    }
+
+    /// The server and the jobs remove files at any time, so one that cannot be read does not count.
+    fn add_examined(&mut self, metadata: std::io::Result<Metadata>, path: &dyn Fn() -> PathBuf) {
+        let Ok(metadata) = metadata else { return };
+        if metadata.is_dir() {
+            // An entry is examined relative to its open directory, which saves the kernel the lookup of the whole path.
+            for entry in std::fs::read_dir(path()).into_iter().flatten().flatten() {
+                self.add_examined(entry.metadata(), &|| entry.path());
+            }
+        } else {
+            self.files += 1;
+            self.bytes += metadata.blocks() * 512;
+        }
     }
 }
