@@ -2,11 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::client::for_each_concurrently;
 use crate::clock;
 use crate::command::CommandError;
 use crate::config::{ClientEntry, LeafRole, Tls};
 use crate::desired::DirKind;
-use crate::pki::{ApplicationDir, ApplicationSettings, PkiError, RevokedUsers, SIGNER_PORT, TrustedCas, due_at};
+use crate::pki::{
+    ApplicationDir, ApplicationSettings, CertificateSpec, PkiError, RevokedUsers, SIGNER_PORT, TrustedCas, due_at,
+};
 
 pub(crate) struct ApplicationFiles<'a> {
     /// Has one directory for each application.
@@ -62,29 +65,62 @@ impl ApplicationFiles<'_> {
             .collect()
     }
 
-    /// `issue` returns a new certificate for a user, and its key. The result has a sentence for each.
+    /// Writes the directories, and returns the number of new certificates. `issue` returns a certificate and its key for
+    /// each request, and is called only if one is due. `report` gets a sentence as soon as a certificate is stored.
     pub(crate) fn update(
         &self,
-        issue: impl Fn(&ClientEntry, &str) -> Result<(String, String), CommandError>,
-    ) -> Result<Vec<String>, CommandError> {
-        let mut issued = Vec::new();
+        issue: impl FnOnce(Vec<CertificateSpec>) -> Result<Vec<(String, String)>, CommandError>,
+        report: impl Fn(&str),
+    ) -> Result<usize, CommandError> {
+        let (mut dirs, mut requests) = (Vec::new(), Vec::new());
         for client in self.clients {
             let dir = self.dir(client)?;
-            dir.write_settings(&self.bundle)?;
-            if self.is_due(client, &dir) {
-                let (certificate, key) = issue(client, &self.revoked.user_of(&client.name))?;
-                dir.write_pair(&certificate, &key)?;
-                issued.push(format!(
-                    "issued a certificate for {} into {}",
-                    client.validity(self.tls),
-                    dir.path().display()
-                ));
-            }
+            let request = self.is_due(client, &dir).then(|| CertificateSpec {
+                role: LeafRole::Client,
+                common_name: self.revoked.user_of(&client.name),
+                names: Vec::new(),
+                validity: client.validity(self.tls),
+            });
+            dirs.push((dir, request.is_some().then_some(requests.len())));
+            requests.extend(request);
         }
+
+        let pairs = if requests.is_empty() {
+            Vec::new()
+        } else {
+            issue(requests.clone())?
+        };
+        if pairs.len() != requests.len() {
+            let text = format!(
+                "the signing host has issued {} of {} certificates",
+                pairs.len(),
+                requests.len()
+            );
+            return Err(CommandError::failed(text));
+        }
+
+        // Each file is synced, and the file system commits concurrent syncs together.
+        let write = |(dir, position): &(ApplicationDir, Option<usize>)| -> Result<Option<String>, PkiError> {
+            dir.write_settings(&self.bundle)?;
+            let Some(position) = *position else { return Ok(None) };
+            let (certificate, key) = &pairs[position];
+            dir.write_pair(certificate, key)?;
+            let validity = requests[position].validity;
+            Ok(Some(format!(
+                "issued a certificate for {validity} into {}",
+                dir.path().display()
+            )))
+        };
+        for_each_concurrently(&dirs, write, |line| {
+            if let Some(line) = line {
+                report(&line);
+            }
+        })?;
+
         for path in self.surplus() {
             DirKind::Application.remove(&path)?;
         }
-        Ok(issued)
+        Ok(pairs.len())
     }
 }
 
@@ -102,7 +138,41 @@ pub(crate) fn add_revocations(parent: &Path, revoked: &mut RevokedUsers) {
 mod tests {
     use super::*;
     use crate::config;
-    use crate::pki::{CertificateAuthority, CertificateSpec, ClockReading};
+    use crate::pki::{CertificateAuthority, ClockReading};
+
+    #[test]
+    fn due_certificates_are_issued_in_one_request() {
+        let clients = Vec::from_iter((0..6).map(|number| format!("{{ name = 'app-{number}', read = [''] }}")));
+        let spec = config::parse(&format!("clients = [{}]", clients.join(", ")), None).expect("valid");
+        let now = clock::unix_seconds();
+        let authority = CertificateAuthority::generate("test", now).expect("a CA");
+        let parent = tempfile::tempdir().expect("temporary directory");
+        let files = ApplicationFiles {
+            parent: parent.path().to_owned(),
+            clients: &spec.clients,
+            revoked: &RevokedUsers::default(),
+            tls: &spec.tls,
+            endpoints: Vec::new(),
+            bundle: authority.pem().to_owned(),
+            ca: authority.fingerprint(),
+            is_clock_in_doubt: false,
+        };
+        let issue = |requests: Vec<CertificateSpec>| {
+            let pairs = requests.iter().map(|request| Ok(authority.issue(request, now)?));
+            pairs.collect()
+        };
+
+        assert_eq!(files.update(issue, |_| {}).expect("updated"), 6);
+        for name in ["app-1", "app-4"] {
+            std::fs::remove_dir_all(parent.path().join(name)).expect("removed");
+        }
+        files.update(|_| Ok(Vec::new()), |_| {}).expect_err("too few");
+        assert_eq!(files.update(issue, |_| {}).expect("updated"), 2);
+
+        // A certificate in the wrong directory would be due again.
+        let unchanged = files.update(|due| panic!("{due:?}"), |line| panic!("{line}"));
+        assert_eq!(unchanged.expect("updated"), 0);
+    }
 
     #[test]
     fn files_converge_while_the_clock_is_in_doubt() {
@@ -122,16 +192,9 @@ mod tests {
                     ca: authority.fingerprint(),
                     is_clock_in_doubt: expected != now,
                 };
-                let issued = files.update(|client, user| {
-                    let request = CertificateSpec {
-                        role: LeafRole::Client,
-                        common_name: user.to_owned(),
-                        names: Vec::new(),
-                        validity: client.validity(&spec.tls),
-                    };
-                    Ok(authority.issue(&request, ClockReading { now, expected })?)
-                });
-                issued.expect("updated").len()
+                let issue = |request| Ok(authority.issue(&request, ClockReading { now, expected })?);
+                let issued = files.update(|requests| requests.into_iter().map(issue).collect(), |_| {});
+                issued.expect("updated")
             };
 
             let wrong = now.saturating_add_signed(days * 86_400);

@@ -13,9 +13,9 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::users::{AccessRules, ManagedUser, WantedAccess, implied_users};
-use self::users::{access_changes, lost_access};
+use self::users::{Schedule, access_changes, lost_access};
 use crate::client::access::{AccessChange, AccessState};
-use crate::client::{MemberAddress, MemberClient, MemberError};
+use crate::client::{MemberAddress, MemberClient, MemberError, for_each_concurrently};
 use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ClientEntry, LeafRole, Spec, TlsMode};
@@ -23,6 +23,7 @@ use crate::output::Output;
 use crate::paths::CLIENTS_DIR;
 use crate::pki::commands::token::start_signing;
 use crate::pki::{Applications, CertDir, application_of, common_name};
+use crate::progress::ProgressLine;
 
 pub(crate) const LOCKOUT: &str =
     "the file turns off client certificates, without which no user could log in, not even root";
@@ -69,7 +70,8 @@ impl WantedClients {
 
     /// Makes the changes through this host's member.
     pub(crate) fn execute(&self, spec: &Spec, output: &Output) -> Result<(), CommandError> {
-        set_access(&MemberClient::connect(&MemberAddress::local(spec))?, &self.access)?;
+        let client = MemberClient::connect(&MemberAddress::local(spec))?;
+        set_access(&client, &self.access, &output.bar(single_host::PHASE))?;
 
         let dir = CertDir::for_host(&spec.tls);
         if dir.has_authority() && Applications::read(&dir)? != self.applications {
@@ -81,11 +83,25 @@ impl WantedClients {
 }
 
 /// Returns the changes that it has made.
-fn set_access(client: &MemberClient, wanted: &WantedAccess) -> Result<Vec<AccessChange>, CommandError> {
+fn set_access(
+    client: &MemberClient,
+    wanted: &WantedAccess,
+    bar: &ProgressLine,
+) -> Result<Vec<AccessChange>, CommandError> {
     let changes = access_changes(&client.access()?, wanted)?;
-    for change in &changes {
-        client.change_access(change.clone())?;
-    }
+    let Schedule { applications, last } = Schedule::of(&changes);
+    let execute = |sequence: &Vec<&AccessChange>| {
+        sequence
+            .iter()
+            .try_for_each(|&change| client.change_access(change.clone()))
+    };
+
+    let mut done = 0;
+    for_each_concurrently(&applications, execute, |()| {
+        done += 1;
+        bar.count("updating the users", done, applications.len() as u64);
+    })?;
+    execute(&last)?;
     Ok(changes)
 }
 

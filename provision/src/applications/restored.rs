@@ -1,10 +1,12 @@
 //! Restored data has the users of its time, whose access the operator may have ended since.
 
+use super::single_host::PHASE;
 use super::{WantedAccess, WantedClients, authentication, recorded_on_host, set_access};
 use crate::client::MemberClient;
 use crate::client::access::{AccessChange, AccessState};
 use crate::command::CommandError;
 use crate::config::{ClientEntry, Spec, TlsMode};
+use crate::progress::ProgressLine;
 
 /// The access of `clients`, with the revocations that this host knows.
 pub(crate) fn access_of(clients: &[ClientEntry], spec: &Spec) -> Result<WantedAccess, CommandError> {
@@ -22,7 +24,8 @@ pub(crate) fn update_access(
     match wanted {
         Some(wanted) => {
             let issues_certificates = spec.tls.mode == TlsMode::ClusterCa;
-            set_access(member, &wanted.for_store(&member.access()?, issues_certificates))
+            let wanted = wanted.for_store(&member.access_names()?, issues_certificates);
+            set_access(member, &wanted, &ProgressLine::new(PHASE, false))
         }
         None if spec.requires_users() => Ok(authentication::enable(member)?),
         None => Ok(Vec::new()),

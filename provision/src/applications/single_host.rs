@@ -14,7 +14,7 @@ use crate::client::access::AccessState;
 use crate::clock;
 use crate::command::guard::{self, Consent, Loss};
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::{AdvertisedUrl, ClientEntry, Cluster, Host, LeafRole, Spec, TlsMode};
+use crate::config::{AdvertisedUrl, ClientEntry, Cluster, Host, Spec, TlsMode};
 use crate::host::file_error;
 use crate::host::network::addresses::{missing_address, primary_address};
 use crate::output::{Output, StepStatus};
@@ -155,20 +155,14 @@ pub(crate) fn execute(spec: &Spec, consents: Option<&[Consent]>, output: &Output
     pki::renew(&dir, spec, &pki::host_name(), now)?;
     start_signing(spec, output);
 
-    let issued = files(spec, &wanted)?.update(|client, user| {
-        let request = CertificateSpec {
-            role: LeafRole::Client,
-            common_name: user.to_owned(),
-            names: Vec::new(),
-            validity: client.validity(&spec.tls),
-        };
-        Ok(dir
-            .authority()?
-            .issue(&request, pki::read_clock(&dir, &spec.tls, now))?)
-    })?;
-    for line in &issued {
-        output.log(StepStatus::Changed, PHASE, line, json!({}));
-    }
+    let issue = |requests: Vec<CertificateSpec>| {
+        let (authority, reading) = (dir.authority()?, pki::read_clock(&dir, &spec.tls, now));
+        requests
+            .iter()
+            .map(|request| Ok(authority.issue(request, reading)?))
+            .collect()
+    };
+    files(spec, &wanted)?.update(issue, |line| output.log(StepStatus::Changed, PHASE, line, json!({})))?;
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! The changes of users and roles that the applications need. Does no I/O.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -129,6 +129,33 @@ pub(crate) fn access_changes(state: &AccessState, access: &WantedAccess) -> Resu
         changes.extend(enabling(state));
     }
     Ok(changes)
+}
+
+/// The order that the changes of [`access_changes`] must keep.
+#[derive(Default)]
+pub(super) struct Schedule<'a> {
+    /// The changes of each application. Those of different applications are independent; revocations come first.
+    pub(super) applications: Vec<Vec<&'a AccessChange>>,
+    /// The changes that follow all others, so that authentication is enabled only once every user exists.
+    pub(super) last: Vec<&'a AccessChange>,
+}
+
+impl Schedule<'_> {
+    pub(super) fn of(changes: &[AccessChange]) -> Schedule<'_> {
+        let (mut schedule, mut positions) = (Schedule::default(), BTreeMap::new());
+        for change in changes {
+            let Some(user) = change.user() else {
+                schedule.last.push(change);
+                continue;
+            };
+            let position = *positions.entry(application_of(user)).or_insert_with(|| {
+                schedule.applications.push(Vec::new());
+                schedule.applications.len() - 1
+            });
+            schedule.applications[position].push(change);
+        }
+        schedule
+    }
 }
 
 /// The changes after which authentication is enabled.
@@ -301,6 +328,33 @@ mod tests {
                 "enable authentication"
             ]
         );
+    }
+
+    #[test]
+    fn changes_of_one_application_stay_in_sequence() {
+        let state = AccessState {
+            is_enabled: false,
+            ..deployed()
+        };
+        let clients = parse(
+            "{ name = 'k', kubernetes = true }, { name = 'web', read = ['/a/'] }",
+            "",
+        );
+        let users = Vec::from_iter(clients.expect("valid").clients.iter().map(ClientEntry::user));
+        let revoked = RevokedUsers(["web".to_owned()].into());
+        let changes = access_changes(&state, &WantedAccess::new(&users, &state, rules(revoked))).expect("a plan");
+
+        // `web` is revoked and gets a new user; then come `k`, and root.
+        let Schedule { applications, last } = Schedule::of(&changes);
+        let sequences = [&applications[0], &applications[1], &last]
+            .map(|sequence| Vec::from_iter(sequence.iter().copied().cloned()));
+        let expected = [
+            [&changes[..3], &changes[7..11]].concat(),
+            changes[3..7].to_vec(),
+            changes[11..].to_vec(),
+        ];
+        assert_eq!(sequences, expected);
+        assert_eq!((applications.len(), last.len()), (2, 3));
     }
 
     #[test]

@@ -252,7 +252,7 @@ impl<'a> Signing<'a> {
         }
         let access = MemberClient::connect(&MemberAddress::local(self.spec)).and_then(|mut client| {
             client.members_linearizable()?;
-            client.access()
+            client.access_names()
         });
         let access = access.map_err(|error| PkiError::refused(format!("cannot list the users: {error}")))?;
         Ok(access.users.contains_key(user) && !access.revoked.contains(user))

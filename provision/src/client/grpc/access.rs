@@ -14,6 +14,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{MemberClient, MemberError};
+use crate::client::map_concurrently;
 
 /// The user and the role with all permissions.
 pub(crate) const ROOT: &str = "root";
@@ -92,6 +93,32 @@ impl Grant {
     }
 }
 
+impl From<Permission> for Grant {
+    fn from(permission: Permission) -> Grant {
+        Grant {
+            key: permission.key.into(),
+            end: permission.range_end.into(),
+            kind: permission.perm_type,
+        }
+    }
+}
+
+impl AccessChange {
+    /// The user that the change is for, unless that is root or all users.
+    pub(crate) fn user(&self) -> Option<&str> {
+        use AccessChange::{AddRole, AddUser, DeleteRole, DeleteUser, Enable, Forbid, GrantRole, Permit, RevokeRole};
+
+        let user = match self {
+            AddRole(role) | DeleteRole(role) | Permit { role, .. } | Forbid { role, .. } => role
+                .strip_prefix(MANAGED_ROLE_PREFIX)
+                .or_else(|| role.strip_prefix(REVOKED_ROLE_PREFIX))?,
+            AddUser(user) | DeleteUser(user) | GrantRole { user, .. } | RevokeRole { user, .. } => user,
+            Enable => return None,
+        };
+        (user != ROOT).then_some(user)
+    }
+}
+
 impl fmt::Display for Grant {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let verb = if self.kind == permission::Type::Read as i32 {
@@ -127,42 +154,48 @@ impl fmt::Display for AccessChange {
 
 impl MemberClient {
     pub(crate) fn access(&self) -> Result<AccessState, MemberError> {
+        let mut state = self.access_names()?;
+        let timeout = self.read_timeout;
+
+        let grants = map_concurrently(&Vec::from_iter(state.managed.keys()), |user| {
+            let role = format!("{MANAGED_ROLE_PREFIX}{user}");
+            let mut auth = AuthClient::new(self.channel.clone());
+            let response = self.call("RoleGet", timeout, auth.role_get(AuthRoleGetRequest { role }));
+            response.map(|response| ((*user).clone(), response.perm.into_iter().map(Grant::from).collect()))
+        })?;
+        state.managed.extend(grants);
+
+        let is_managed = |name: &&String| *name == ROOT || state.managed.contains_key(*name);
+        let roles = map_concurrently(&Vec::from_iter(state.users.keys().filter(is_managed)), |&name| {
+            let request = AuthUserGetRequest { name: name.clone() };
+            let mut auth = AuthClient::new(self.channel.clone());
+            let response = self.call("UserGet", timeout, auth.user_get(request));
+            response.map(|response| (name.clone(), BTreeSet::from_iter(response.roles)))
+        })?;
+        state.users.extend(roles);
+        Ok(state)
+    }
+
+    /// Like [`MemberClient::access`], without the roles of the users and the permissions. It takes three requests.
+    pub(crate) fn access_names(&self) -> Result<AccessState, MemberError> {
         let mut auth = AuthClient::new(self.channel.clone());
         let timeout = self.read_timeout;
+        let status = self.call("AuthStatus", timeout, auth.auth_status(AuthStatusRequest {}))?;
+        let roles = self.call("RoleList", timeout, auth.role_list(AuthRoleListRequest {}))?;
+        let users = self.call("UserList", timeout, auth.user_list(AuthUserListRequest {}))?;
+
         let mut state = AccessState {
-            is_enabled: self
-                .call("AuthStatus", timeout, auth.auth_status(AuthStatusRequest {}))?
-                .enabled,
+            is_enabled: status.enabled,
+            users: users.users.into_iter().map(|name| (name, BTreeSet::new())).collect(),
             ..AccessState::default()
         };
-        for role in self
-            .call("RoleList", timeout, auth.role_list(AuthRoleListRequest {}))?
-            .roles
-        {
+        for role in roles.roles {
             if let Some(user) = role.strip_prefix(REVOKED_ROLE_PREFIX) {
                 state.revoked.insert(user.to_owned());
-            } else if let Some(user) = role.strip_prefix(MANAGED_ROLE_PREFIX).map(str::to_owned) {
-                let response = self.call("RoleGet", timeout, auth.role_get(AuthRoleGetRequest { role }))?;
-                let grants = response.perm.into_iter().map(|it| Grant {
-                    key: it.key.into(),
-                    end: it.range_end.into(),
-                    kind: it.perm_type,
-                });
-                state.managed.insert(user, grants.collect());
+            } else if let Some(user) = role.strip_prefix(MANAGED_ROLE_PREFIX) {
+                state.managed.insert(user.to_owned(), BTreeSet::new());
             } else if role != ROOT {
                 state.other_roles.insert(role);
-            }
-        }
-        for name in self
-            .call("UserList", timeout, auth.user_list(AuthUserListRequest {}))?
-            .users
-        {
-            let roles = state.users.entry(name.clone()).or_default();
-            if name == ROOT || state.managed.contains_key(&name) {
-                roles.extend(
-                    self.call("UserGet", timeout, auth.user_get(AuthUserGetRequest { name }))?
-                        .roles,
-                );
             }
         }
         Ok(state)

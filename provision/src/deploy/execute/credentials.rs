@@ -3,12 +3,13 @@
 use super::save_ca;
 use crate::applications::files::ApplicationFiles;
 use crate::command::CommandError;
-use crate::config::{ClientEntry, LeafRole, TimeSpan};
+use crate::config::{ClientEntry, LeafRole};
 use crate::deploy::context::Context;
 use crate::deploy::observe::Host;
 use crate::deploy::plan::applications::wanted_clients;
 use crate::deploy::requests::Sign;
 use crate::output::StepStatus;
+use crate::pki::commands::issue::Signed;
 use crate::pki::{CertificateSpec, PkiInventory, RevokedUsers, common_name};
 
 /// The certificates that [`Credentials::update`] has issued.
@@ -101,19 +102,18 @@ impl<'a> Credentials<'a> {
             for_applications: 0,
         };
         if issued.for_operator {
-            let files = self.issue(common_name(LeafRole::Client, &[]), file.tls.validity)?;
-            secrets.save_client(files.each_ref().map(String::as_str))?;
+            let signed = self.sign(vec![CertificateSpec {
+                role: LeafRole::Client,
+                common_name: common_name(LeafRole::Client, &[]),
+                names: Vec::new(),
+                validity: file.tls.validity,
+            }])?;
+            let (certificate, key) = &signed.pairs[0];
+            secrets.save_client([&signed.bundle, certificate, key].map(String::as_str))?;
             show("issued a client certificate for this machine");
         }
         secrets.save_client_bundle(bundle)?;
-        let lines = self.files().update(|client, user| {
-            let [_, certificate, key] = self.issue(user.to_owned(), client.validity(&file.tls))?;
-            Ok((certificate, key))
-        })?;
-        for line in &lines {
-            show(line);
-        }
-        issued.for_applications = lines.len();
+        issued.for_applications = self.files().update(|requests| Ok(self.sign(requests)?.pairs), show)?;
         Ok(issued)
     }
 
@@ -131,19 +131,10 @@ impl<'a> Credentials<'a> {
         }
     }
 
-    /// Returns the trusted CAs, a new certificate and its key.
-    fn issue(&self, common_name: String, validity: TimeSpan) -> Result<[String; 3], CommandError> {
-        let certificate = CertificateSpec {
-            role: LeafRole::Client,
-            common_name,
-            names: Vec::new(),
-            validity,
-        };
-        let mut signed = self.signer.remote.send(&Sign {
-            certificates: vec![certificate],
+    fn sign(&self, certificates: Vec<CertificateSpec>) -> Result<Signed, CommandError> {
+        self.signer.remote.send(&Sign {
+            certificates,
             uses_next_ca: self.uses_next_ca(),
-        })?;
-        let (certificate, key) = signed.pairs.remove(0);
-        Ok([signed.bundle, certificate, key])
+        })
     }
 }
