@@ -125,13 +125,15 @@ impl KeyHistory {
     /// All changes, in order.
     pub(crate) fn changes(&self) -> Vec<KeyChange> {
         let mut changes = vec![self.newest()];
-        let mut segment = self.older.as_ref();
-        while let Some(current) = segment {
-            changes.extend(current.changes.iter().rev());
-            segment = current.before.as_ref();
-        }
+        changes.extend(self.older_runs().flat_map(|run| run.iter().rev()));
         changes.reverse();
         changes
+    }
+
+    /// The changes before the newest one, in runs of consecutive changes. The latest run comes first.
+    pub(crate) fn older_runs(&self) -> impl Iterator<Item = &[KeyChange]> {
+        let segments = std::iter::successors(self.older.as_deref(), |segment| segment.before.as_deref());
+        segments.map(|segment| &segment.changes[..])
     }
 
     /// The key's last change up to and including `revision`.

@@ -6,8 +6,10 @@
 //!
 //! - `live`: number of existing keys. A count at the current revision visits only one path at each end of the range.
 //! - `newest`: the last revision that changed the subtree. From that revision on the subtree is as it is now, so a
-//!   count at a recent revision visits only what changed since.
+//!   count at a recent revision, or a search for later changes, visits only what changed since.
 //! - `compactable`: number of changes that a compaction could remove. It skips subtrees without any.
+
+mod change_search;
 
 use std::iter::Peekable;
 use std::ops::ControlFlow;
@@ -17,6 +19,7 @@ use crate::history::{KeyChange, KeyHistory, KeyMetadata};
 use crate::key_block::{KeyBlock, KeyParts, separator};
 use crate::range::KeyRange;
 use crate::revision::{ChangePosition, Revision};
+pub use change_search::FoundChanges;
 
 /// Maximum number of keys in a leaf. A leaf that readers hold is copied before it changes, and 32 keys of usual length
 /// take about 2 KiB. In a benchmark with a million keys (`examples/costs.rs`), a limit of 64 or 128 saved only four to

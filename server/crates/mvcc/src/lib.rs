@@ -41,6 +41,7 @@ pub use compaction::{CompactionState, CompactionStep, ScanResult};
 pub use error::{MvccError, ReadError, RevisionError};
 pub use hash::KeyHash;
 pub use key_block::KEY_BYTES_MAX;
+pub use key_index::FoundChanges;
 pub use range::{KeyRange, RangeContent, RangeOrder, RangeQuery, RangeResult, RecordList, RevisionFilters, SortBy};
 pub use record::{KeyValue, LeaseId, MalformedRecord};
 pub use revision::{ChangePosition, RECORD_KEY_BYTES, RecordKey, Revision, SUB_MAX, TOMBSTONE_KEY_BYTES};

@@ -16,7 +16,7 @@ use std::sync::{Arc, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::history::KeyChange;
 use crate::key_block::KeyParts;
-use crate::key_index::{Direction, KeyIndex, PutOutcome};
+use crate::key_index::{Direction, FoundChanges, KeyIndex, PutOutcome};
 use crate::range::KeyRange;
 use crate::revision::{ChangePosition, Revision};
 
@@ -127,6 +127,17 @@ impl SharedIndex {
         let mut changes = self.scan(|index| index.changes(key));
         changes.retain(|change| change.position().revision <= revision);
         changes
+    }
+
+    /// See [`KeyIndex::find_changes`].
+    pub(crate) fn find_changes<'k>(
+        &self,
+        ranges: impl Iterator<Item = (&'k KeyRange, ChangePosition)>,
+        end: ChangePosition,
+        changes_max: usize,
+        budget: usize,
+    ) -> Option<FoundChanges> {
+        self.scan(|index| index.find_changes(ranges, end, changes_max, budget))
     }
 
     /// Number of keys in `range` that existed at `revision`.

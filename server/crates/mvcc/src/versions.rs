@@ -44,15 +44,7 @@ impl View {
                 .version_positions(key)
                 .into_iter()
                 .filter(move |position| *position >= from);
-            return Ok(Box::new(positions.map(|position| {
-                self.state.quarantine.check(position)?;
-                let mut records = self.state.records_from(position)?;
-                let found = records.next().transpose()?;
-                let (at, record) = found
-                    .filter(|(at, _)| at.position == position)
-                    .ok_or(MvccError::MissingRecord { position })?;
-                Event::from_record(at, record)
-            })));
+            return Ok(Box::new(self.events_at(positions)));
         }
         let records = self.state.records_from(from)?;
         let events = records.map(|record| {

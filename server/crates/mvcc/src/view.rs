@@ -6,11 +6,15 @@ use storage::Committed;
 
 use crate::error::{MvccError, ReadError};
 use crate::hash::{self, KeyHash};
+use crate::key_index::FoundChanges;
 use crate::range::{KeyRange, RangeQuery, RangeResult, RecordList};
 use crate::record::KeyValue;
-use crate::revision::{ChangePosition, Revision};
+use crate::revision::{ChangePosition, RecordKey, Revision};
 use crate::state::StoreState;
 use crate::write_txn::Event;
+
+/// Stepping over this many records costs about as much as a lookup from the root of the file.
+const NEARBY_RECORDS: usize = 4;
 
 /// A snapshot of the store: immutable, cheap to clone, and readable from any thread. Later writes, commits and
 /// compactions do not affect it.
@@ -92,12 +96,69 @@ impl View {
     pub fn history(&self, from: Revision) -> Result<impl Iterator<Item = Result<Event, MvccError>> + '_, ReadError> {
         self.state
             .resolve_revision(Some(from.min(self.state.revision)), self.state.revision)?;
-        let records = self.state.records_from(ChangePosition::first(from))?;
+        Ok(self.history_from(ChangePosition::first(from))?)
+    }
+
+    /// Like [`View::history`], from a position that the caller knows not to be compacted.
+    ///
+    /// # Errors
+    /// When the file cannot be read.
+    pub fn history_from(
+        &self,
+        from: ChangePosition,
+    ) -> Result<impl Iterator<Item = Result<Event, MvccError>> + '_, MvccError> {
+        let records = self.state.records_from(from)?;
         Ok(records.map(|record| {
             let (key, record) = record?;
             self.state.quarantine.check(key.position)?;
             Event::from_record(key, record)
         }))
+    }
+
+    /// Finds the first `changes_max` changes from position `from` on that belong to one of the key ranges. Each range
+    /// has the revision from which its changes count. This reads only the index, and of that only the parts that have
+    /// changed.
+    ///
+    /// Returns `None` if the search would visit more than `budget` entries of the index, or if only a scan of the
+    /// history gives the right result.
+    pub fn find_changes<'k>(
+        &self,
+        ranges: impl Iterator<Item = (&'k KeyRange, Revision)>,
+        from: ChangePosition,
+        changes_max: usize,
+        budget: usize,
+    ) -> Option<FoundChanges> {
+        // The index and the file keep different changes of the compacted revision (see `record_survives`). A damaged
+        // record may be in the index under a wrong key, and its event would then be missing without an error.
+        if self.state.compacted >= Some(from.revision) || self.state.quarantine.has_records_from(from) {
+            return None;
+        }
+        let ranges = ranges.map(|(keys, first)| (keys, from.max(ChangePosition::first(first))));
+        let end = ChangePosition::first(self.revision().next());
+        self.state.index.find_changes(ranges, end, changes_max, budget)
+    }
+
+    /// The changes at these positions, which must ascend.
+    pub fn events_at(
+        &self,
+        positions: impl IntoIterator<Item = ChangePosition>,
+    ) -> impl Iterator<Item = Result<Event, MvccError>> {
+        let mut cursor = None;
+        positions.into_iter().map(move |position| {
+            self.state.quarantine.check(position)?;
+            let is_reached =
+                |record: &Result<(RecordKey, _), _>| !matches!(record, Ok((at, _)) if at.position < position);
+            let nearby = cursor.iter_mut().flatten().take(NEARBY_RECORDS).find(is_reached);
+            let found = match nearby {
+                Some(record) => Some(record),
+                None => cursor.insert(self.state.records_from(position)?).next(),
+            };
+            let (at, record) = found
+                .transpose()?
+                .filter(|(at, _)| at.position == position)
+                .ok_or(MvccError::MissingRecord { position })?;
+            Event::from_record(at, record)
+        })
     }
 
     /// The pair before an event, that is, at the previous revision. `None` if the event created the key, or if that

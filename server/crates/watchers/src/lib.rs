@@ -14,11 +14,13 @@
 //! The server runs this code in a thread and in the tasks of its connections; the simulation runs it step by step.
 
 mod catch_up;
+mod cohorts;
 mod event;
 mod filter;
 mod groups;
 mod key_index;
 mod limits;
+mod missed;
 mod queue;
 mod stream;
 #[cfg(test)]

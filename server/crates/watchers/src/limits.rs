@@ -18,7 +18,7 @@ pub struct Limits {
     /// may queue only a few small events. It reads all other events from history, where the limit on response memory
     /// applies.
     pub unsent_bytes: usize,
-    /// Maximum number of revisions in one response to a watcher that is catching up.
+    /// Maximum number of revisions in one catch-up step. Only revisions that changed a watched key count.
     pub catch_up_revisions: i64,
     /// Maximum bytes of events in one catch-up step, for all watchers together. A step may be larger only if it
     /// consists of a single revision.

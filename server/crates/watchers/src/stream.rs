@@ -6,7 +6,8 @@ use std::task::{Context, Poll};
 
 use mvcc::{KeyRange, Revision};
 
-use crate::catch_up::{CatchUp, CatchUpStep, UnsyncedWatcher};
+use crate::catch_up::{CatchUp, CatchUpStep};
+use crate::cohorts::UnsyncedWatcher;
 use crate::event::EncodedEvents;
 use crate::filter::WatchFilter;
 use crate::groups::StreamId;

@@ -1,6 +1,7 @@
 //! A stream with many watchers, driven step by step.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::task::Waker;
 
@@ -8,7 +9,9 @@ use bytes::Bytes;
 use mvcc::{KeyRange, Revision, Store};
 use proptest::prelude::*;
 
+use crate::cohorts::CohortIndex;
 use crate::event::EventField;
+use crate::missed::MissedChanges;
 use crate::{
     EncodedEvents, Limits, NewWatcher, OutgoingEvents, PendingDeliveries, ProgressMark, WatchFilter, WatchSink,
     WatcherStream, Watchers,
@@ -139,7 +142,8 @@ impl Fixture {
         let (view, mut bytes) = (self.store.view(), Vec::new());
         for event in view.history(first).expect("history") {
             let event = event.expect("an event");
-            if event.position.revision <= last && interest.keys.contains(event.pair.key()) {
+            let matches = interest.keys.contains(event.pair.key()) && interest.matches_kind(&event);
+            if event.position.revision <= last && matches {
                 let field = EventField::read(&event, interest.prev_kv, &view);
                 field.expect("a pair").encode(&mut bytes);
             }
@@ -254,6 +258,120 @@ fn catch_up_step_exceeds_byte_limit_only_for_a_single_revision() {
     assert_eq!(counts, [2, 1, 3, 1, 2]);
 }
 
+fn key(number: u16) -> Bytes {
+    Bytes::copy_from_slice(&number.to_be_bytes())
+}
+
+fn key_range(from: u16, to: u16) -> KeyRange {
+    KeyRange::Range {
+        from: key(from),
+        to: key(to),
+    }
+}
+
+#[test]
+fn catch_up_reads_few_records_that_it_does_not_deliver() {
+    let mut fixture = Fixture::new(Limits::default());
+    // Key 0 never changes, key 1 at the start, key 2 at the end, and key 3 often.
+    fixture.put([1], 1);
+    for round in 0..200 {
+        let first = 100 + round * 100;
+        fixture.put((first..first + 100).chain([3]), 1);
+    }
+    fixture.put([2], 1);
+
+    let view = fixture.store.view();
+    for (keys, first, expected) in [
+        (KeyRange::Single(key(0)), 2, 0),
+        (KeyRange::Single(key(1)), 2, 1),
+        (KeyRange::Single(key(2)), 2, 1),
+        (KeyRange::Single(key(3)), 2, 200),
+        (key_range(0, 4), 2, 202),
+        (key_range(10_000, 10_050), 2, 50),
+        (key_range(100, 10_100), 103, 0),
+        (KeyRange::From(key(19_000)), 2, 1100),
+    ] {
+        fixture.add(0, interest(keys.clone(), false), Revision(first));
+        let cohorts = CohortIndex::new(fixture.stream.catch_up().unsynced.into());
+        let (mut missed, mut events) = (MissedChanges::new(&view, &cohorts), 0);
+        let read = missed.read(|_, _| {
+            events += 1;
+            Ok(ControlFlow::Continue(()))
+        });
+        read.expect("history");
+        assert_eq!(events, expected, "{keys:?}");
+        assert!(missed.skipped <= 16 + events, "{keys:?}: {}", missed.skipped);
+
+        fixture.send(1);
+        assert_eq!(fixture.stream.unsynced_count(), 0, "{keys:?}: one step is enough");
+        fixture.stream.cancel(0);
+    }
+}
+
+/// Puts the first so many keys from a key on, or deletes them.
+fn change() -> impl Strategy<Value = (bool, u16, u16)> {
+    let first = prop_oneof![0..4u16, 0..1000u16];
+    (
+        prop::bool::weighted(0.8),
+        first,
+        prop_oneof![4 => 1..3u16, 1 => 1..200u16],
+    )
+}
+
+fn filter() -> impl Strategy<Value = WatchFilter> {
+    let keys = prop_oneof![
+        prop_oneof![0..4u16, 0..1000u16].prop_map(|number| KeyRange::Single(key(number))),
+        (0..1000u16, prop_oneof![1..10u16, 1..400u16]).prop_map(|(from, length)| key_range(from, from + length)),
+        (0..1200u16).prop_map(|from| KeyRange::From(key(from))),
+    ];
+    (keys, any::<bool>(), 0..8).prop_map(|(keys, previous, kinds)| WatchFilter {
+        puts: kinds != 0,
+        deletes: kinds != 1,
+        ..interest(keys, previous)
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn catch_up_equals_a_scan_of_the_history(
+        transactions in prop::collection::vec(prop::collection::vec(change(), 1..4), 1..200),
+        compaction in prop::option::of(any::<prop::sample::Index>()),
+        watchers in prop::collection::vec((filter(), prop_oneof![Just(0), 0..100i64]), 1..4),
+        catch_up_revisions in prop::sample::select(vec![3, 1000]),
+        catch_up_bytes in prop::sample::select(vec![2000, 1 << 20]),
+    ) {
+        let mut fixture = Fixture::new(Limits { catch_up_revisions, catch_up_bytes, ..Limits::default() });
+        for changes in transactions {
+            let mut txn = fixture.store.write_txn();
+            for (is_put, first, count) in changes {
+                if is_put {
+                    (first..first + count).for_each(|number| _ = txn.put(&key(number), b"value", None));
+                } else {
+                    txn.delete_range(&key_range(first, first + count));
+                }
+            }
+            txn.finish();
+        }
+        let (revision, mut oldest) = (fixture.revision(), Revision(1));
+        if let Some(index) = compaction {
+            oldest.0 += index.index(revision.0 as usize) as i64 / 2;
+            fixture.store.schedule_compaction(oldest).expect("a valid revision");
+            fixture.store.compact_step(usize::MAX).expect("a step");
+        }
+
+        for (id, (interest, offset)) in (0..).zip(&watchers) {
+            fixture.add(id, interest.clone(), Revision(oldest.0 + offset));
+        }
+        fixture.run_until_idle();
+        for (id, (interest, offset)) in (0..).zip(&watchers) {
+            let expected = fixture.expected(interest, Revision(oldest.0 + offset), revision);
+            prop_assert!(fixture.received(id, 0..fixture.client.responses.len()) == expected, "watcher {id}");
+        }
+    }
+}
+
 #[test]
 fn watcher_limit_applies_across_all_streams() {
     let mut fixture = Fixture::new(Limits {
@@ -300,10 +418,9 @@ enum Action {
 }
 
 fn action() -> impl Strategy<Value = Action> {
-    let key = |number: u16| Bytes::copy_from_slice(&number.to_be_bytes());
     let keys = prop_oneof![
         Just(KeyRange::All),
-        (0..2u16).prop_map(move |number| KeyRange::Single(key(number))),
+        (0..2u16).prop_map(|number| KeyRange::Single(key(number))),
         Just(KeyRange::From(key(2))),
     ];
     let toggle = (0..6i64, keys, any::<bool>(), -4..4i64);

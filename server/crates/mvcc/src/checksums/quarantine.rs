@@ -40,6 +40,11 @@ impl Quarantine {
         self.has_records.load(Ordering::Acquire)
     }
 
+    /// Whether a record at or after `position` is damaged.
+    pub(crate) fn has_records_from(&self, position: ChangePosition) -> bool {
+        self.has_records() && self.records().range(position..).next().is_some()
+    }
+
     /// Takes the result of a verification of `revisions`. A record that is right again leaves the quarantine, as after
     /// a fault in the page cache.
     pub(super) fn update(&self, revisions: &RangeInclusive<Revision>, found: &mut [Damage]) {

@@ -107,6 +107,7 @@ fn changed_value_fails_every_read_of_it_and_no_other() {
         assert!(is_quarantined(&view.range(&RangeQuery::new(KeyRange::All))));
         assert!(is_quarantined(&view.records(&RangeQuery::new(KeyRange::All))));
         assert!(view.history(Revision(2)).unwrap().any(|event| event.is_err()));
+        assert!(view.find_changes(std::iter::empty(), first, 1, usize::MAX).is_none());
         for keys in [single("k1"), KeyRange::All] {
             assert!(view.versions(&keys, first).unwrap().any(|event| event.is_err()));
         }

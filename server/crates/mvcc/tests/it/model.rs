@@ -241,6 +241,34 @@ fn check_view(view: &View, model: &Model) {
     };
     assert_eq!(above(actual_history), above(expected.collect()));
     check_versions(view, model, oldest);
+    check_change_search(view, Revision(oldest + 1));
+}
+
+/// Checks that repeated searches of the index find the same changes as a scan. The ranges overlap.
+fn check_change_search(view: &View, first: Revision) {
+    let scanned: Vec<Event> = view.history(first).unwrap().map(Result::unwrap).collect();
+    let Some(sample) = scanned.last().map(|event| event.pair.key_bytes()) else {
+        return;
+    };
+    let ranges = [
+        (KeyRange::From(sample.clone()), Revision(first.0 + 3)),
+        (KeyRange::Single(sample), first),
+    ];
+    let is_requested = |event: &&Event| {
+        let mut ranges = ranges.iter();
+        ranges.any(|(keys, first)| keys.contains(event.pair.key()) && event.position.revision >= *first)
+    };
+
+    let (mut from, mut positions) = (ChangePosition::first(first), Vec::new());
+    while from.revision <= view.revision() {
+        let ranges = ranges.iter().map(|(keys, first)| (keys, *first));
+        let found = view.find_changes(ranges, from, 3, usize::MAX).unwrap();
+        assert!(found.positions.len() <= 3);
+        positions.extend(found.positions);
+        from = found.end;
+    }
+    let found: Vec<Event> = view.events_at(positions).map(Result::unwrap).collect();
+    assert!(found.iter().eq(scanned.iter().filter(is_requested)));
 }
 
 /// Checks that the versions of all keys are the changes after the compaction plus the values that were current at the
