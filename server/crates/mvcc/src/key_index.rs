@@ -8,12 +8,14 @@
 //! - `newest`: the last revision that changed the subtree. From that revision on the subtree is as it is now, so a
 //!   count at a recent revision, or a search for later changes, visits only what changed since.
 //! - `compactable`: number of changes that a compaction could remove. It skips subtrees without any.
+//!
+//! An inner node also caches its last count at an older revision, because each page of a list counts the rest of it.
 
 mod change_search;
 
 use std::iter::Peekable;
 use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::history::{KeyChange, KeyHistory, KeyMetadata};
 use crate::key_block::{KeyBlock, KeyParts, separator};
@@ -62,6 +64,34 @@ struct Leaf {
 struct Inner {
     bounds: KeyBlock,
     children: Vec<Child>,
+    past_count: PastCount,
+}
+
+/// The number of keys that a subtree had at a past revision. Writes and compactions do not change the count of a
+/// readable revision, so it is valid until keys move to another node.
+#[derive(Debug, Default)]
+struct PastCount(Mutex<(Revision, u64)>);
+
+impl PastCount {
+    fn get_or_count(&self, revision: Revision, count: impl FnOnce() -> u64) -> u64 {
+        let (cached_revision, cached) = *self.lock();
+        if cached_revision == revision {
+            return cached;
+        }
+        let count = count();
+        *self.lock() = (revision, count);
+        count
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (Revision, u64)> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Clone for PastCount {
+    fn clone(&self) -> PastCount {
+        PastCount(Mutex::new(*self.lock()))
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -301,7 +331,7 @@ impl KeyIndex {
             let mut bounds = KeyBlock::default();
             bounds.insert(0, &split.bound);
             let children = vec![left, split.right];
-            self.root = Arc::new(Node::Inner(Inner { bounds, children }));
+            self.root = Arc::new(Node::Inner(Inner::new(bounds, children)));
         }
     }
 
@@ -410,13 +440,16 @@ impl Node {
         match self {
             Node::Inner(inner) => {
                 let (first, last) = bounds.children(&inner.bounds);
-                (first..=last)
-                    .map(|at| {
-                        let child = &inner.children[at];
-                        let bounds = bounds.for_child(at, first, last);
-                        child.node.count(bounds, revision, child.summary)
-                    })
-                    .sum()
+                let counts = (first..=last).map(|at| {
+                    let child = &inner.children[at];
+                    let bounds = bounds.for_child(at, first, last);
+                    child.node.count(bounds, revision, child.summary)
+                });
+                if bounds.is_unbounded() {
+                    inner.past_count.get_or_count(revision, || counts.sum())
+                } else {
+                    counts.sum()
+                }
             }
             Node::Leaf(leaf) => {
                 let (first, end) = bounds.leaf_range(&leaf.keys);
@@ -529,7 +562,8 @@ impl Node {
                 let bound = inner.bounds.key(at - 1).to_vec();
                 inner.bounds.retain(|slot| slot != at - 1);
                 let children = inner.children.split_off(at);
-                (bound, Node::Inner(Inner { bounds, children }))
+                inner.past_count = PastCount::default();
+                (bound, Node::Inner(Inner::new(bounds, children)))
             }
         }
     }
@@ -813,6 +847,14 @@ fn compact_children(node: &mut Arc<Node>, first: usize, from: &[u8], summary: &m
 }
 
 impl Inner {
+    fn new(bounds: KeyBlock, children: Vec<Child>) -> Inner {
+        Inner {
+            bounds,
+            children,
+            past_count: PastCount::default(),
+        }
+    }
+
     /// Removes children without keys and merges underfilled ones with a neighbour.
     fn rebalance(&mut self) {
         let mut at = 0;
@@ -856,6 +898,7 @@ impl Inner {
                 left.bounds.insert(left.bounds.len(), &bound);
                 left.bounds.append(&right.bounds);
                 left.children.extend(right.children.iter().cloned());
+                left.past_count = PastCount::default();
             }
             _ => unreachable!("neighbours have the same height"),
         }
@@ -969,7 +1012,7 @@ impl BulkLoader {
                 children.push(child);
             }
             bounds.shrink();
-            let node = Node::Inner(Inner { bounds, children });
+            let node = Node::Inner(Inner::new(bounds, children));
             above.push((own_bound, Child::new(node)));
         }
         above
@@ -1217,6 +1260,41 @@ mod tests {
                 }
             }
         }
+
+    #[test]
+    fn count_at_a_past_revision_survives_splits_and_merges() {
+        let key = |number: u32| number.to_be_bytes();
+        let (mut index, mut revision) = (KeyIndex::default(), Revision(1));
+        let mut next = || {
+            revision = revision.next();
+            ChangePosition::first(revision)
+        };
+        // The compaction below removes nine of ten keys, so nodes are merged.
+        for number in 0..10_000 {
+            index.put(&key(number * 100), next());
+            if number % 10 != 0 {
+                index.tombstone(&key(number * 100), next());
+            }
+        }
+        let past = next().revision;
+        let check = |index: &KeyIndex| {
+            for first in [0, 123, 500, 999] {
+                let rest = KeyRange::From(key(first * 1000).to_vec().into());
+                assert_eq!(index.count(&rest, past), u64::from(1000 - first));
+            }
+        };
+
+        for number in 0..1000 {
+            index.put(&key(number * 1000), next());
+        }
+        check(&index);
+        assert_eq!(index.compact(b"", past, usize::MAX), None);
+        check(&index);
+        for number in 0..10_000 {
+            index.put(&key(number * 100 + 1), next());
+        }
+        check(&index);
+    }
 
     #[test]
     fn compacting_all_deleted_keys_leaves_an_empty_tree() {

@@ -70,7 +70,7 @@ impl View {
     }
 
     /// Number of keys in `keys` at `revision`, or at the current revision if `revision` is `None`. The cost depends on
-    /// how many keys changed since that revision, not on the number of keys.
+    /// how many keys changed since that revision, not on the number of keys. Further counts at that revision are cheap.
     ///
     /// # Errors
     /// See [`View::range`].
