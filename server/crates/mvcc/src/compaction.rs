@@ -424,7 +424,7 @@ fn live_positions(state: &StoreState, at: Revision) -> Vec<ChangePosition> {
     let mut positions = Vec::new();
     state
         .index
-        .walk(&KeyRange::All, at, Direction::Ascending, |_, position| {
+        .walk(&KeyRange::All, at, Direction::Ascending, |_, position, _| {
             positions.push(position);
             ControlFlow::Continue(())
         });

@@ -173,9 +173,11 @@ impl KeyIndex {
     /// Whether any key existed at `revision`, including the empty key.
     pub(crate) fn has_any_key(&self, revision: Revision) -> bool {
         let everything = Bounds { from: None, to: None };
-        let found = self.root.walk(everything, revision, Direction::Ascending, &mut |_, _| {
-            ControlFlow::Break(())
-        });
+        let found = self
+            .root
+            .walk(everything, revision, Direction::Ascending, &mut |_, _, _| {
+                ControlFlow::Break(())
+            });
         found.is_break()
     }
 
@@ -185,7 +187,7 @@ impl KeyIndex {
         range: &KeyRange,
         revision: Revision,
         direction: Direction,
-        mut visit: impl FnMut(KeyParts<'_>, ChangePosition) -> ControlFlow<()>,
+        mut visit: impl FnMut(KeyParts<'_>, ChangePosition, &KeyHistory) -> ControlFlow<()>,
     ) {
         let bounds = Bounds::from_range(range);
         if !bounds.is_empty() {
@@ -467,7 +469,7 @@ impl Node {
         bounds: Bounds<'_>,
         revision: Revision,
         direction: Direction,
-        visit: &mut impl FnMut(KeyParts<'_>, ChangePosition) -> ControlFlow<()>,
+        visit: &mut impl FnMut(KeyParts<'_>, ChangePosition, &KeyHistory) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         match self {
             Node::Inner(inner) => {
@@ -488,7 +490,7 @@ impl Node {
             Node::Leaf(leaf) => {
                 let (first, end) = bounds.leaf_range(&leaf.keys);
                 let mut visit_slot = |at: usize| match leaf.histories[at].at(revision) {
-                    Some(position) => visit(leaf.keys.key(at), position),
+                    Some(position) => visit(leaf.keys.key(at), position, &leaf.histories[at]),
                     None => ControlFlow::Continue(()),
                 };
                 match direction {
@@ -1125,7 +1127,7 @@ mod tests {
         direction: Direction,
     ) -> Vec<(Vec<u8>, ChangePosition)> {
         let mut found = Vec::new();
-        index.walk(range, revision, direction, |key, position| {
+        index.walk(range, revision, direction, |key, position, _| {
             found.push((key.to_vec(), position));
             ControlFlow::Continue(())
         });

@@ -113,11 +113,15 @@ impl RevisionFilters {
 
     /// Whether a pair is inside all bounds.
     pub fn matches(&self, pair: &KeyValue) -> bool {
+        self.matches_revisions(pair.create_revision, pair.mod_revision)
+    }
+
+    pub(crate) fn matches_revisions(&self, created: Revision, modified: Revision) -> bool {
         let inside = |value, min: Option<Revision>, max: Option<Revision>| {
             min.is_none_or(|min| value >= min) && max.is_none_or(|max| value <= max)
         };
-        inside(pair.mod_revision, self.mod_revision_min, self.mod_revision_max)
-            && inside(pair.create_revision, self.create_revision_min, self.create_revision_max)
+        inside(modified, self.mod_revision_min, self.mod_revision_max)
+            && inside(created, self.create_revision_min, self.create_revision_max)
     }
 }
 

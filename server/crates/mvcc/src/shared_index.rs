@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use crate::history::KeyChange;
+use crate::history::{KeyChange, KeyHistory};
 use crate::key_block::KeyParts;
 use crate::key_index::{Direction, FoundChanges, KeyIndex, PutOutcome};
 use crate::range::KeyRange;
@@ -159,7 +159,7 @@ impl SharedIndex {
         range: &KeyRange,
         revision: Revision,
         direction: Direction,
-        visit: impl FnMut(KeyParts<'_>, ChangePosition) -> ControlFlow<()>,
+        visit: impl FnMut(KeyParts<'_>, ChangePosition, &KeyHistory) -> ControlFlow<()>,
     ) {
         self.scan(|index| index.walk(range, revision, direction, visit));
     }

@@ -10,6 +10,7 @@ use storage::{Bucket, Committed, ValueRef};
 use crate::checksums::Quarantine;
 use crate::error::{MvccError, ReadError, RevisionError};
 use crate::hash::KeyHash;
+use crate::history::{KeyHistory, KeyMetadata};
 use crate::key_index::Direction;
 use crate::located::{LocatedKey, LocatedKeys};
 use crate::range::{KeyRange, RangeContent, RangeOrder, RangeQuery, RangeResult, RecordList, RevisionFilters, SortBy};
@@ -137,7 +138,7 @@ impl StoreState {
         (result.pairs, result.more) = match QueryPlan::for_query(query) {
             QueryPlan::FirstByKey(direction) => self.first_by_key(query, at, direction, count)?,
             QueryPlan::SortFirstByKey => self.sort_first_by_key(query, at, count)?,
-            QueryPlan::SortAll => self.sort_all(query, at, count)?,
+            QueryPlan::SortAll => self.sort_all(query, at)?,
         };
         if query.content == RangeContent::KeysOnly {
             for pair in &mut result.pairs {
@@ -193,16 +194,64 @@ impl StoreState {
         Ok((pairs, count > limit as u64))
     }
 
-    fn sort_all(&self, query: &RangeQuery, at: Revision, count: u64) -> Result<(Vec<KeyValue>, bool), MvccError> {
+    fn sort_all(&self, query: &RangeQuery, at: Revision) -> Result<(Vec<KeyValue>, bool), MvccError> {
         let limit = query.limit.map_or(usize::MAX, |limit| limit.get());
-        let mut positions = self.positions(&query.keys, at, Direction::Ascending, as_usize(count));
-        positions.retain(|position| matches_mod_revision(&query.filters, *position));
-        let mut pairs = self.pairs(&positions)?;
+        let mut pairs = self.pairs(&self.sort_candidates(query, at, limit))?;
         pairs.retain(|pair| query.filters.matches(pair));
         sort(&mut pairs, query.sort_by, query.order);
         let more = pairs.len() > limit;
         pairs.truncate(limit);
         Ok((pairs, more))
+    }
+
+    /// The keys that may be among the first `limit + 1` results of a sorted query, in key order. The index excludes
+    /// most others, so that the owner of a lock, for example, is found without reading the records of all waiters.
+    fn sort_candidates(&self, query: &RangeQuery, at: Revision, limit: usize) -> LocatedKeys {
+        // The index may have taken wrong numbers from a damaged record.
+        let trusts_index = !self.quarantine.has_records();
+        let rank = |position, history: &KeyHistory| {
+            if !matches_mod_revision(&query.filters, position) {
+                return Rank::Excluded;
+            }
+            // The index has the metadata of a key's newest value only.
+            match history.metadata() {
+                Some(metadata) if trusts_index && metadata.position == position => Rank::of(&metadata, query),
+                _ => Rank::Unknown,
+            }
+        };
+
+        // Keys of the same rank are sorted by key, so each rank is paired with the key's ordinal number.
+        let mut last = (i64::MAX, usize::MAX);
+        if query.limit.is_some() && query.sort_by != SortBy::Value {
+            let (mut ranks, mut ordinal) = (Vec::new(), 0);
+            self.index
+                .walk(&query.keys, at, Direction::Ascending, |_, position, history| {
+                    ordinal += 1;
+                    if let Rank::Known(rank) = rank(position, history) {
+                        ranks.push((rank, ordinal));
+                    }
+                    ControlFlow::Continue(())
+                });
+            if ranks.len() > limit {
+                last = *ranks.select_nth_unstable(limit).1;
+            }
+        }
+
+        let (mut candidates, mut ordinal) = (LocatedKeys::default(), 0);
+        self.index
+            .walk(&query.keys, at, Direction::Ascending, |key, position, history| {
+                ordinal += 1;
+                let is_candidate = match rank(position, history) {
+                    Rank::Excluded => false,
+                    Rank::Known(rank) => (rank, ordinal) <= last,
+                    Rank::Unknown => true,
+                };
+                if is_candidate {
+                    candidates.push(key, position);
+                }
+                ControlFlow::Continue(())
+            });
+        candidates
     }
 
     /// The positions of the values of the first `limit_keys` keys in a range.
@@ -211,7 +260,7 @@ impl StoreState {
         if limit_keys == 0 {
             return positions;
         }
-        self.index.walk(keys, at, direction, |key, position| {
+        self.index.walk(keys, at, direction, |key, position, _| {
             positions.push(key, position);
             if positions.len() < limit_keys {
                 ControlFlow::Continue(())
@@ -370,6 +419,38 @@ impl QueryPlan {
                 QueryPlan::SortFirstByKey
             }
             _ => QueryPlan::SortAll,
+        }
+    }
+}
+
+/// What the index knows about a key's place in the result of a sorted query.
+enum Rank {
+    /// The filters exclude the key.
+    Excluded,
+    /// Keys with a lower number come first.
+    Known(i64),
+    /// Only the record can tell.
+    Unknown,
+}
+
+impl Rank {
+    fn of(metadata: &KeyMetadata, query: &RangeQuery) -> Rank {
+        if !query
+            .filters
+            .matches_revisions(metadata.created, metadata.position.revision)
+        {
+            return Rank::Excluded;
+        }
+        let number = match query.sort_by {
+            SortBy::Version => metadata.version,
+            SortBy::CreateRevision => metadata.created.0,
+            SortBy::ModRevision => metadata.position.revision.0,
+            SortBy::Key | SortBy::Value => return Rank::Unknown,
+        };
+        match query.order {
+            // The complement reverses the order, and cannot overflow.
+            RangeOrder::Descending => Rank::Known(!number),
+            RangeOrder::Ascending | RangeOrder::Unspecified => Rank::Known(number),
         }
     }
 }

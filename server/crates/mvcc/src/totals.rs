@@ -47,7 +47,7 @@ impl View {
         // A merge of two sorted sequences needs neither to decode a record nor to look up its key.
         let mut current = Vec::with_capacity(usize::try_from(self.live_keys()).unwrap_or(0));
         let (index, revision) = (&self.state.index, self.revision());
-        index.walk(&KeyRange::All, revision, Direction::Ascending, |_, position| {
+        index.walk(&KeyRange::All, revision, Direction::Ascending, |_, position, _| {
             current.push(position);
             ControlFlow::Continue(())
         });

@@ -348,3 +348,29 @@ fn index_rebuilt_in_several_chunks_keeps_every_key_history() {
     }
     assert_eq!(view.hash(None).unwrap(), live.hash(None).unwrap());
 }
+
+#[test]
+fn range_sorted_by_a_number_reads_only_the_records_up_to_its_limit() {
+    let mut member = Fixture::new();
+    for key in ["d", "b", "e", "a", "c"] {
+        member.put(key, "");
+    }
+    member.commit();
+
+    // A read of the record of "e" would fail.
+    let mut removal = storage::Batch::new();
+    removal.delete("key", member.entries()[2].0.to_vec().into());
+    member.edit_while_open(removal);
+    assert!(member.store.get(b"e").is_err());
+
+    for (order, expected) in [(RangeOrder::Ascending, b"d"), (RangeOrder::Descending, b"c")] {
+        let query = RangeQuery {
+            limit: NonZeroUsize::new(1),
+            sort_by: SortBy::CreateRevision,
+            order,
+            ..RangeQuery::new(KeyRange::All)
+        };
+        let result = member.store.range(&query).unwrap();
+        assert_eq!((result.pairs[0].key(), result.more), (&expected[..], true));
+    }
+}
