@@ -440,6 +440,7 @@ impl StateMachine {
         );
 
         let batch = self.store.batch_mut();
+        self.auth.store_roles(batch);
         if self.applied.index > 0 {
             for (key, value) in [
                 (schema::CONSISTENT_INDEX, self.applied.index),

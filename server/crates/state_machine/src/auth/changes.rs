@@ -1,10 +1,13 @@
 //! Applies the requests that change users, roles and tokens.
 
+use std::collections::HashMap;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use storage::Batch;
 
 use super::records::stored_name;
-use super::{Auth, AuthChange, ROOT, Role};
+use super::{Auth, AuthChange, ROOT, Role, User};
 use crate::command::{AuthRequest, Permission};
 use crate::error::RequestError;
 use crate::schema;
@@ -64,7 +67,7 @@ impl Auth {
                     return Err(RequestError::UserExists);
                 }
                 let hash = hash.into_hash(index)?;
-                let user = self.build_user(hash, no_password, Vec::new());
+                let user = User::new(hash, no_password, Vec::new());
                 self.password_revisions.insert(name.clone(), self.revision + 1);
                 self.store_user(name, user, batch);
                 self.bump_revision(batch);
@@ -87,7 +90,7 @@ impl Auth {
                 } else {
                     hash.into_hash(index)?
                 };
-                let user = self.build_user(hash, no_password, roles);
+                let user = User::new(hash, no_password, roles);
                 self.store_user(name.clone(), user, batch);
                 self.password_revisions.insert(name.clone(), self.revision + 1);
                 changes.push(AuthChange::UserTokensRevoked(name));
@@ -103,22 +106,21 @@ impl Auth {
                 if self.roles.contains_key(&name) {
                     return Err(RequestError::RoleExists);
                 }
-                self.store_role(&name, Role::default(), batch);
-                self.bump_revision(batch);
+                self.roles.insert(name.clone(), Arc::default());
+                self.record_role_change(&name, batch);
                 Ok(())
             }
             AuthRequest::RoleDelete(name) => self.delete_role(&name, batch),
             AuthRequest::RoleGrantPermission { role, permission } => self.grant_permission(&role, permission, batch),
             AuthRequest::RoleRevokePermission { role, key, range_end } => {
-                let mut changed = self.clone_role(&role)?;
+                let changed = self.role_mut(&role)?;
                 let before = changed.permissions.len();
                 let is_this = |granted: &Permission| granted.key == key && granted.range_end == range_end;
                 changed.permissions.retain(|granted| !is_this(granted));
                 if changed.permissions.len() == before {
                     return Err(RequestError::PermissionNotGranted);
                 }
-                self.store_role(&role, changed, batch);
-                self.bump_revision(batch);
+                self.record_role_change(&role, batch);
                 Ok(())
             }
         }
@@ -147,7 +149,7 @@ impl Auth {
         };
         let mut roles = user.roles.clone();
         roles.insert(index, role);
-        let user = self.build_user(user.hash.clone(), user.no_password, roles);
+        let user = User::new(user.hash.clone(), user.no_password, roles);
         self.store_user(name, user, batch);
         self.bump_revision(batch);
         Ok(())
@@ -161,7 +163,7 @@ impl Auth {
         if roles.len() == user.roles.len() {
             return Err(RequestError::RoleNotGranted);
         }
-        let user = self.build_user(user.hash.clone(), user.no_password, roles);
+        let user = User::new(user.hash.clone(), user.no_password, roles);
         self.store_user(name, user, batch);
         self.bump_revision(batch);
         Ok(())
@@ -170,15 +172,14 @@ impl Auth {
     fn delete_role(&mut self, name: &str, batch: &mut Batch) -> Result<(), RequestError> {
         self.protect_root(name == ROOT)?;
         self.roles.remove(name).ok_or(RequestError::RoleNotFound)?;
-        batch.delete(schema::AUTH_ROLES, stored_name(name));
         for holder in self.users_with_role(name) {
             let user = &self.users[&holder];
             let mut roles = user.roles.clone();
             roles.retain(|granted| granted != name);
-            let user = self.build_user(user.hash.clone(), user.no_password, roles);
+            let user = User::new(user.hash.clone(), user.no_password, roles);
             self.store_user(holder, user, batch);
         }
-        self.bump_revision(batch);
+        self.record_role_change(name, batch);
         Ok(())
     }
 
@@ -198,8 +199,7 @@ impl Auth {
             key: Bytes::copy_from_slice(&permission.key),
             range_end: Bytes::copy_from_slice(&permission.range_end),
         };
-        let mut changed = self.clone_role(role)?;
-        let permissions = &mut changed.permissions;
+        let permissions = &mut self.role_mut(role)?.permissions;
         let index = permissions.partition_point(|granted| granted.key < permission.key);
         match permissions.get_mut(index) {
             Some(granted) if granted.key == permission.key && granted.range_end == permission.range_end => {
@@ -214,14 +214,24 @@ impl Auth {
                 permissions.insert(index + same, permission);
             }
         }
-        self.store_role(role, changed, batch);
-        self.bump_revision(batch);
+        self.record_role_change(role, batch);
         Ok(())
     }
 
-    fn clone_role(&self, name: &str) -> Result<Role, RequestError> {
-        let role = self.roles.get(name).ok_or(RequestError::RoleNotFound)?;
-        Ok(Role::clone(role))
+    fn role_mut(&mut self, name: &str) -> Result<&mut Role, RequestError> {
+        let role = self.roles.get_mut(name).ok_or(RequestError::RoleNotFound)?;
+        Ok(Arc::make_mut(role))
+    }
+
+    /// Marks a role as unsaved, and discards the merged permissions of its users.
+    fn record_role_change(&mut self, name: &str, batch: &mut Batch) {
+        self.unsaved_roles.insert(name.to_owned());
+        let mut by_roles = HashMap::new();
+        for holder in self.users_with_role(name) {
+            let user = Arc::make_mut(self.users.get_mut(&holder).expect("the holder exists"));
+            user.access = Arc::clone(by_roles.entry(user.roles.clone()).or_insert_with(Arc::default));
+        }
+        self.bump_revision(batch);
     }
 
     /// Refuses a change that affects the root user or role while authorization is enabled. Without them, authorization

@@ -3,7 +3,7 @@
 use mvcc::KeyRange;
 
 use super::key_set::KeySet;
-use super::{Auth, User};
+use super::{Access, Auth};
 use crate::command::{Identity, Operation, Put, PutLease, Txn};
 use crate::error::RequestError;
 use crate::lease::Leases;
@@ -35,18 +35,18 @@ impl Auth {
 
     /// Succeeds if the user may read all keys of a range.
     pub fn check_read(&self, identity: Option<&Identity>, keys: &KeyRange) -> Result<(), RequestError> {
-        self.check_keys(identity, |user| user.reads.covers(keys))
+        self.check_keys(identity, |access| access.reads.covers(keys))
     }
 
     /// Succeeds if the user may write all keys of a range.
     pub fn check_write(&self, identity: Option<&Identity>, keys: &KeyRange) -> Result<(), RequestError> {
-        self.check_keys(identity, |user| user.writes.covers(keys))
+        self.check_keys(identity, |access| access.writes.covers(keys))
     }
 
     fn check_keys(
         &self,
         identity: Option<&Identity>,
-        is_permitted: impl Fn(&User) -> bool,
+        is_permitted: impl Fn(&Access) -> bool,
     ) -> Result<(), RequestError> {
         if !self.enabled {
             return Ok(());
@@ -58,7 +58,7 @@ impl Auth {
             return Err(RequestError::AuthOldRevision);
         }
         match self.users.get(&identity.user) {
-            Some(user) if user.is_root || is_permitted(user) => Ok(()),
+            Some(user) if user.is_root || is_permitted(self.access(user)) => Ok(()),
             _ => Err(RequestError::PermissionDenied),
         }
     }
@@ -70,7 +70,7 @@ impl Auth {
         leases: &Leases,
         id: mvcc::LeaseId,
     ) -> Result<(), RequestError> {
-        self.check_attached(leases, id, identity, |user| &user.writes)
+        self.check_attached(leases, id, identity, |access| &access.writes)
     }
 
     /// Succeeds if the user may read all keys attached to a lease.
@@ -80,7 +80,7 @@ impl Auth {
         leases: &Leases,
         id: mvcc::LeaseId,
     ) -> Result<(), RequestError> {
-        self.check_attached(leases, id, identity, |user| &user.reads)
+        self.check_attached(leases, id, identity, |access| &access.reads)
     }
 
     /// Checks the user's access to the keys attached to a lease. Root passes without a check of the keys, even with an
@@ -90,7 +90,7 @@ impl Auth {
         leases: &Leases,
         id: mvcc::LeaseId,
         identity: Option<&Identity>,
-        permitted: impl Fn(&User) -> &KeySet,
+        permitted: impl Fn(&Access) -> &KeySet,
     ) -> Result<(), RequestError> {
         if self.check_root(identity).is_ok() {
             return Ok(());
@@ -99,8 +99,8 @@ impl Auth {
         let Some(lease) = leases.get(id).filter(|lease| lease.key_count() > 0) else {
             return Ok(());
         };
-        self.check_keys(identity, |user| {
-            permitted(user).covers_all(|from| lease.first_key_from(from))
+        self.check_keys(identity, |access| {
+            permitted(access).covers_all(|from| lease.first_key_from(from))
         })
     }
 

@@ -1,15 +1,15 @@
 //! Users, roles and permissions.
 //!
-//! The permissions of a user are computed when users or roles change. So checking a request takes one user lookup and
-//! one key lookup, regardless of the number of users.
+//! The permissions of a user are merged for its first request after a change of its roles. So checking a request takes
+//! one user lookup and one key lookup, regardless of the number of users and permissions.
 
 mod changes;
 mod checks;
 mod key_set;
 mod records;
 
-use std::collections::HashMap;
-use std::sync::Arc;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use prost::Message;
@@ -31,6 +31,8 @@ pub struct Auth {
     revision: u64,
     users: HashMap<String, Arc<User>>,
     roles: HashMap<String, Arc<Role>>,
+    /// The roles that were added, changed or deleted since the last [`Auth::store_roles`].
+    unsaved_roles: BTreeSet<String>,
     /// The revision at which each user was created or got its password, if that was after `loaded_revision`. Members
     /// differ in both, so they must not affect how an entry is applied.
     password_revisions: HashMap<String, u64>,
@@ -45,6 +47,7 @@ pub struct AuthVersion {
 }
 
 /// A user.
+#[derive(Clone)]
 pub struct User {
     /// The stored password hash. It is a bcrypt hash, unless another member wrote a different value to the raft log.
     hash: Bytes,
@@ -52,6 +55,12 @@ pub struct User {
     /// The user's roles, sorted by name.
     roles: Vec<String>,
     is_root: bool,
+    /// See [`Auth::access`]. Users with the same roles may share it.
+    access: Arc<OnceLock<Access>>,
+}
+
+/// The keys that a user may read and write.
+struct Access {
     reads: KeySet,
     writes: KeySet,
 }
@@ -102,6 +111,16 @@ pub enum PasswordCheck {
 }
 
 impl User {
+    fn new(hash: Bytes, no_password: bool, roles: Vec<String>) -> User {
+        User {
+            is_root: roles.iter().any(|role| role == ROOT),
+            access: Arc::default(),
+            hash,
+            no_password,
+            roles,
+        }
+    }
+
     /// The user's roles, sorted by name.
     pub fn roles(&self) -> &[String] {
         &self.roles
@@ -222,25 +241,19 @@ impl Auth {
         sorted(holders.map(|(name, _)| name))
     }
 
-    fn build_user(&self, hash: Bytes, no_password: bool, roles: Vec<String>) -> User {
-        let permissions = || {
-            roles
-                .iter()
-                .filter_map(|role| self.roles.get(role))
+    /// The merged permissions of the roles of `user`, which must belong to this state.
+    fn access<'u>(&self, user: &'u User) -> &'u Access {
+        let keys = |kind: PermissionKind| {
+            let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
+            let granted = roles
                 .flat_map(|role| &role.permissions)
-        };
-        let ranges = |kinds: [PermissionKind; 2]| {
-            let granted = permissions().filter(move |permission| kinds.contains(&permission.kind));
+                .filter(|permission| permission.kind == kind || permission.kind == PermissionKind::ReadWrite);
             KeySet::new(granted.map(Permission::keys))
         };
-        User {
-            is_root: roles.iter().any(|role| role == ROOT),
-            reads: ranges([PermissionKind::Read, PermissionKind::ReadWrite]),
-            writes: ranges([PermissionKind::Write, PermissionKind::ReadWrite]),
-            hash,
-            no_password,
-            roles,
-        }
+        user.access.get_or_init(|| Access {
+            reads: keys(PermissionKind::Read),
+            writes: keys(PermissionKind::Write),
+        })
     }
 }
 

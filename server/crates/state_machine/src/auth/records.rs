@@ -4,7 +4,7 @@
 //! `authpb.Role` for each role. Bucket `auth` has the enabled flag and the auth revision, which increases with every
 //! change.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -30,6 +30,7 @@ impl Auth {
             revision: FIRST_REVISION,
             users: HashMap::new(),
             roles: HashMap::new(),
+            unsaved_roles: BTreeSet::new(),
             password_revisions: HashMap::new(),
             loaded_revision: 0,
         };
@@ -61,7 +62,7 @@ impl Auth {
                 let (key, value) = record?;
                 let user = decode_user(&value)
                     .map_err(|error| StateMachineError::invalid_record(schema::AUTH_USERS, &key, &error))?;
-                let user = auth.build_user(
+                let user = User::new(
                     user.password,
                     user.options.is_some_and(|options| options.no_password),
                     user.roles,
@@ -87,19 +88,22 @@ impl Auth {
         self.users.insert(name, Arc::new(user));
     }
 
-    /// Stores a role and updates the permissions of its users.
-    pub(super) fn store_role(&mut self, name: &str, role: Role, batch: &mut Batch) {
-        let record = authpb::Role {
-            name: stored_name(name),
-            key_permission: role.permissions.iter().map(Into::into).collect(),
-        };
-        let record = record.encode_to_vec().into();
-        batch.put(schema::AUTH_ROLES, stored_name(name), record);
-        self.roles.insert(name.to_owned(), Arc::new(role));
-        for holder in self.users_with_role(name) {
-            let user = &self.users[&holder];
-            let user = self.build_user(user.hash.clone(), user.no_password, user.roles.clone());
-            self.users.insert(holder, Arc::new(user));
+    /// Adds the changed roles to the batch of a commit. A role is one record with all its permissions, so it is encoded
+    /// once for a commit, not once for each grant.
+    pub(crate) fn store_roles(self: &mut Arc<Auth>, batch: &mut Batch) {
+        if self.unsaved_roles.is_empty() {
+            return;
+        }
+        for name in std::mem::take(&mut Arc::make_mut(self).unsaved_roles) {
+            let Some(role) = self.roles.get(&name) else {
+                batch.delete(schema::AUTH_ROLES, stored_name(&name));
+                continue;
+            };
+            let record = authpb::Role {
+                name: stored_name(&name),
+                key_permission: role.permissions.iter().map(Into::into).collect(),
+            };
+            batch.put(schema::AUTH_ROLES, stored_name(&name), record.encode_to_vec().into());
         }
     }
 

@@ -903,3 +903,54 @@ fn equal_rights_have_equal_hashes() {
     assert_eq!(hash(&[Write, Read]), hash(&[Readwrite]));
     assert_ne!(hash(&[Read]), hash(&[Readwrite]));
 }
+
+#[test]
+fn grants_take_effect_at_once_and_are_stored_once_for_a_commit() {
+    let mut fixture = auth_enabled_fixture();
+    let manage = |fixture: &mut Fixture, request| {
+        fixture.apply_as("root", 3, request).result.expect("applied");
+    };
+    let may_put = |fixture: &mut Fixture, key: &str| {
+        let revision = fixture.machine.auth().revision();
+        fixture
+            .apply_as("u", revision, put_request(put(key, "")))
+            .result
+            .is_ok()
+    };
+    let request = InternalRaftRequest {
+        auth_role_add: Some(AuthRoleAddRequest { name: "r".into() }),
+        ..Default::default()
+    };
+    manage(&mut fixture, request);
+    manage(&mut fixture, user_add("u", ""));
+    let request = InternalRaftRequest {
+        auth_user_grant_role: Some(AuthUserGrantRoleRequest {
+            user: "u".into(),
+            role: "r".into(),
+        }),
+        ..Default::default()
+    };
+    manage(&mut fixture, request);
+
+    for key in (0..200).map(|number| number.to_string()) {
+        let permission = proto::authpb::Permission {
+            perm_type: proto::authpb::permission::Type::Write.into(),
+            key: key.clone().into(),
+            range_end: Bytes::new(),
+        };
+        let request = InternalRaftRequest {
+            auth_role_grant_permission: Some(proto::etcdserverpb::AuthRoleGrantPermissionRequest {
+                name: "r".into(),
+                perm: Some(permission),
+            }),
+            ..Default::default()
+        };
+        assert!(!may_put(&mut fixture, &key));
+        manage(&mut fixture, request);
+        assert!(may_put(&mut fixture, &key));
+    }
+    assert!(fixture.machine.store().batch().bytes() < 200 * 200);
+
+    fixture.commit_and_reopen();
+    assert!(may_put(&mut fixture, "199") && !may_put(&mut fixture, "200"));
+}
