@@ -198,9 +198,9 @@ mod tests {
             assert_eq!(message.len(), length);
             assert_eq!(RangeResponse::decode(&message[..]).expect("valid"), expected);
 
-            let view = store.view();
+            let (view, mut buffer) = (store.view(), Vec::new());
             let list = BorrowedRange {
-                list: view.records(&query).expect("readable"),
+                list: view.records(&query, &mut buffer).expect("readable"),
                 header: found.header,
             };
             assert_eq!(list.encoded_len(), length);

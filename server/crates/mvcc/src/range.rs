@@ -70,10 +70,10 @@ impl RangeQuery {
         }
     }
 
-    /// Whether the query requests the pairs of a multi-key range, unfiltered and in key order.
+    /// Whether the query requests the pairs or the keys of a multi-key range, unfiltered and in key order.
     pub fn is_list(&self) -> bool {
         !matches!(self.keys, KeyRange::Single(_))
-            && self.content == RangeContent::Pairs
+            && self.content != RangeContent::CountOnly
             && !self.filters.is_set()
             && self.sort_by == SortBy::Key
             && self.order != RangeOrder::Descending

@@ -259,7 +259,7 @@ impl<'a> RecordFields<'a> {
     }
 
     /// Appends the encoded record to an empty buffer. Returns the positions of key and value.
-    fn encode(&self, buffer: &mut BytesMut) -> (Span, Span) {
+    pub(crate) fn encode(&self, buffer: &mut BytesMut) -> (Span, Span) {
         let key = put_bytes(buffer, 1, self.key);
         for (field, value) in self.numbers() {
             put_number(buffer, field, value);
@@ -315,7 +315,7 @@ fn varint_bytes(value: u64) -> usize {
 
 /// A part of a record.
 #[derive(Clone, Copy)]
-struct Span {
+pub(crate) struct Span {
     start: u32,
     end: u32,
 }

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use storage::{Bucket, Committed, ValueRef};
 
 use crate::checksums::Quarantine;
@@ -271,25 +271,54 @@ impl StoreState {
         positions
     }
 
-    /// Like [`StoreState::range`], for a [list](RangeQuery::is_list). Zero-copy: the records are borrowed.
-    pub(crate) fn records(&self, query: &RangeQuery, current: Revision) -> Result<RecordList<'_>, ReadError> {
+    /// See [`View::records`](crate::View::records).
+    pub(crate) fn records<'s>(
+        &'s self,
+        query: &RangeQuery,
+        current: Revision,
+        buffer: &'s mut Vec<u8>,
+    ) -> Result<RecordList<'s>, ReadError> {
         let at = self.resolve_revision(query.revision, current)?;
         let count = self.index.count(&query.keys, at);
         let limit = query.limit.map_or(usize::MAX, |limit| limit.get());
         let limit_keys = limit.min(as_usize(count));
         let positions = self.positions(&query.keys, at, Direction::Ascending, limit_keys);
-        let records = self.read_each(&positions, |located, record| {
-            let (bytes, position) = (record.bytes(), located.position);
-            let key = RecordFields::check(bytes).map_err(|source| MvccError::InvalidRecord { position, source })?;
-            located.check(key)?;
-            Ok(bytes)
-        })?;
+        let records = if query.content == RangeContent::KeysOnly {
+            self.records_without_values(&positions, buffer)?
+        } else {
+            self.read_each(&positions, |located, record| {
+                let (bytes, position) = (record.bytes(), located.position);
+                let key = RecordFields::check(bytes).map_err(|source| MvccError::InvalidRecord { position, source })?;
+                located.check(key)?;
+                Ok(bytes)
+            })?
+        };
         Ok(RecordList {
             records,
             count,
             more: count > limit as u64,
             revision: current,
         })
+    }
+
+    fn records_without_values<'b>(
+        &self,
+        positions: &LocatedKeys,
+        buffer: &'b mut Vec<u8>,
+    ) -> Result<Vec<&'b [u8]>, MvccError> {
+        let mut encoded = BytesMut::new();
+        let spans = self.read_each(positions, |located, record| {
+            let position = located.position;
+            let fields =
+                RecordFields::decode(record.bytes()).map_err(|source| MvccError::InvalidRecord { position, source })?;
+            located.check(fields.key)?;
+            encoded.clear();
+            RecordFields { value: b"", ..fields }.encode(&mut encoded);
+            buffer.extend_from_slice(&encoded);
+            Ok(buffer.len() - encoded.len()..buffer.len())
+        })?;
+        let buffer: &[u8] = buffer;
+        Ok(spans.into_iter().map(|span| &buffer[span]).collect())
     }
 
     fn pairs(&self, positions: &LocatedKeys) -> Result<Vec<KeyValue>, MvccError> {
@@ -304,7 +333,7 @@ impl StoreState {
     fn read_each<'s, T>(
         &'s self,
         positions: &LocatedKeys,
-        read: impl Fn(LocatedKey<'_>, RecordRef<'s>) -> Result<T, MvccError>,
+        mut read: impl FnMut(LocatedKey<'_>, RecordRef<'s>) -> Result<T, MvccError>,
     ) -> Result<Vec<T>, MvccError> {
         if self.quarantine.has_records() {
             positions

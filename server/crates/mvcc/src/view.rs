@@ -60,13 +60,14 @@ impl View {
         self.state.range(query, self.state.revision)
     }
 
-    /// Like [`View::range`], for a [list](RangeQuery::is_list). Zero-copy: the records are borrowed.
+    /// Like [`View::range`], for a [list](RangeQuery::is_list). Zero-copy: the records are borrowed from the
+    /// store. If the query omits the values, the records are encoded into `buffer` instead.
     ///
     /// # Errors
     /// See [`View::range`].
-    pub fn records(&self, query: &RangeQuery) -> Result<RecordList<'_>, ReadError> {
+    pub fn records<'v>(&'v self, query: &RangeQuery, buffer: &'v mut Vec<u8>) -> Result<RecordList<'v>, ReadError> {
         debug_assert!(query.is_list());
-        self.state.records(query, self.state.revision)
+        self.state.records(query, self.state.revision, buffer)
     }
 
     /// Number of keys in `keys` at `revision`, or at the current revision if `revision` is `None`. The cost depends on

@@ -44,7 +44,11 @@ impl RangeRead {
         let started = clock::monotonic();
         let header = member.header_of(state);
         let (message, rest, permit) = if query.is_list() {
-            let found = state.view.records(&query).map(|list| BorrowedRange { list, header });
+            let mut buffer = Vec::new();
+            let found = state
+                .view
+                .records(&query, &mut buffer)
+                .map(|list| BorrowedRange { list, header });
             let (found, length, permit) = self.reserve(found, started, budget)?;
             let mut message = UnaryResponse::with_prefix(length, length);
             message.extend_from_slice(headers.encoded(header));

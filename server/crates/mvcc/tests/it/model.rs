@@ -181,7 +181,8 @@ fn check_query(view: &View, model: &Model, query: &RangeQuery) {
     };
     let (result, (pairs, count, more)) = result;
     if query.is_list() {
-        let list = view.records(query).expect("readable");
+        let mut buffer = Vec::new();
+        let list = view.records(query, &mut buffer).expect("readable");
         let records = result.pairs.iter().map(|pair| &pair.record()[..]);
         assert!(list.records.iter().copied().eq(records), "{query:?}");
         assert_eq!(
