@@ -3,6 +3,7 @@
 //! A sync is several times cheaper if the log overwrites zeros than if it writes to preallocated blocks or extends the
 //! file. So a thread writes zeros ahead of the log. The thread writes and syncs the zeros in small steps, so that a
 //! sync of the log never has to flush many zeros as well. The thread also creates the next segment before it is needed.
+//! Zeros double the amount that is written, so the thread pauses while the log's writes are large.
 //! All this affects only speed: the log is correct no matter how far the thread has got.
 //!
 //! Before each write the log reserves the range ([`ZeroFiller::reserve`]), and waits if the thread is writing zeros
@@ -29,6 +30,12 @@ pub enum ZeroFillMode {
 
 /// Bytes of zeros written in one step. Writing and syncing them takes about as long as a sync of the log.
 const STEP_BYTES: u64 = 256 << 10;
+
+/// No zeros are written while the log's average write has this size. The sync of such a write takes long anyway.
+const LARGE_WRITE_BYTES: u64 = STEP_BYTES;
+
+/// The average follows about this many writes, so that an occasional large one does not stop the zeros.
+const AVERAGED_WRITES: u64 = 16;
 
 /// Zero filling starts at an offset that is a multiple of this size, the usual size of a file system block.
 const PAGE_SIZE: u64 = 4096;
@@ -67,6 +74,8 @@ struct FillState {
     next: NextSegment,
     /// Number of segments prepared so far; determines the file name.
     prepared: u64,
+    /// The exponential moving average of the size of the log's writes.
+    average_write: u64,
     /// The error from a failed sync of zeros. The log must report this error to its caller.
     error: Option<StorageError>,
     stop: bool,
@@ -117,6 +126,7 @@ impl ZeroFiller {
             active,
             next: NextSegment::Missing,
             prepared: 0,
+            average_write: 0,
             error: None,
             stop: false,
         };
@@ -144,8 +154,10 @@ impl ZeroFiller {
         while state.active.in_flight.as_ref().is_some_and(|zeros| zeros.start < end) {
             state = self.shared.wait(state);
         }
-        state.active.used = state.active.used.max(end);
-        if state.active.wants_zeros(&self.shared.options) {
+        let bytes = end.saturating_sub(state.active.used);
+        state.active.used += bytes;
+        state.average_write = (state.average_write * (AVERAGED_WRITES - 1) + bytes) / AVERAGED_WRITES;
+        if state.has_small_writes() && state.active.wants_zeros(&self.shared.options) {
             self.shared.changed.notify_all();
         }
         state.take_error()
@@ -251,11 +263,17 @@ impl ActiveSegment {
 }
 
 impl FillState {
+    fn has_small_writes(&self) -> bool {
+        self.average_write < LARGE_WRITE_BYTES
+    }
+
     fn next_job(&mut self, options: &ZeroFillOptions) -> Option<FillJob> {
         if self.stop || self.error.is_some() {
             return None;
         }
-        if let Some(range) = self.active.next_zeros(options) {
+        if self.has_small_writes()
+            && let Some(range) = self.active.next_zeros(options)
+        {
             self.active.in_flight = Some(range.clone());
             let (file, path) = (Arc::clone(&self.active.file), self.active.path.clone());
             return Some(FillJob::FillActive { file, path, range });
@@ -265,7 +283,9 @@ impl FillState {
                 self.prepared += 1;
                 Some(FillJob::Prepare { number: self.prepared })
             }
-            NextSegment::Ready(prepared) if prepared.zeroed < options.ahead.min(options.segment_size) => {
+            NextSegment::Ready(prepared)
+                if self.has_small_writes() && prepared.zeroed < options.ahead.min(options.segment_size) =>
+            {
                 Some(FillJob::FillNext(prepared))
             }
             other => {

@@ -245,6 +245,28 @@ fn batch_over_the_unsynced_limit_is_fully_written() {
     assert_eq!(recovered.entries[1].data.len(), 20 << 20);
 }
 
+#[test]
+fn zeros_are_written_only_ahead_of_small_writes() {
+    let (disk, mut log) = new_log(Options {
+        segment_size: 32 << 20,
+        ..LARGE
+    });
+    let mut index = 0;
+    // Returns the number of writes to the disk that are not those of the entries.
+    let mut append = |entries: u64, bytes: usize| {
+        let before = disk.writes();
+        for _ in 0..entries {
+            index += 1;
+            log.append(&[entry(1, index, vec![1; bytes])], None).unwrap();
+            log.sync().unwrap();
+        }
+        disk.writes() - before - entries
+    };
+    assert!(append(6, 1 << 20) > 0);
+    assert_eq!(append(2, 1 << 20), 0);
+    assert!(append(12, 100) > 0);
+}
+
 /// The zero-fill thread never overwrites records, however far it has got.
 #[test]
 fn background_zero_fill_never_overwrites_records() {
