@@ -41,7 +41,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Clients count as writing if they have written within this time. For comparison, ordinary commits are about 100 ms
 /// apart.
 const RECENT_WRITE_WINDOW: Duration = Duration::from_secs(1);
-/// The minimum pace for a Defragment call, whose caller is waiting.
+/// The minimum pace for a Defragment call, whose caller is waiting. Without writes, the call does not pause at all.
 const DEFRAG_PACE: DefragPace = DefragPace {
     enabled: true,
     pages: 256,
@@ -268,8 +268,12 @@ impl DefragScheduler {
         let is_written = self
             .last_write
             .is_some_and(|last_write| now - last_write < RECENT_WRITE_WINDOW);
-        match self.defrag {
-            Some(_) => self.pace.disk_percent.max(DEFRAG_PACE.disk_percent),
+        match &self.defrag {
+            // The commits of a compaction just before the call say nothing about clients.
+            Some(run) if is_written && self.last_write > Some(run.since) => {
+                self.pace.disk_percent.max(DEFRAG_PACE.disk_percent)
+            }
+            Some(_) => 100,
             None if is_written && !self.is_out_of_space => DISK_PERCENT_UNDER_WRITES,
             None => self.pace.disk_percent,
         }
