@@ -248,6 +248,11 @@ impl Shares {
         self.missing_to_run(bytes + next_backup).max(to_keep)
     }
 
+    /// Whether `bytes` fit beside all that the server needs. A job then lacks no space, whatever the jobs have stored.
+    pub(crate) fn has_spare(&self, bytes: u64) -> bool {
+        self.missing_to_leave(self.server_growth.max(self.headroom()), bytes, 0) == 0
+    }
+
     fn headroom(&self) -> u64 {
         SERVER_HEADROOM.min(self.server_growth).max(DATABASE_STEP.bytes())
     }

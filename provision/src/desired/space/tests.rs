@@ -205,3 +205,30 @@ fn backups_have_their_own_disk_to_themselves() {
     };
     assert_eq!(own.divide(&spec("")).missing_to_keep(0), 0);
 }
+
+#[test]
+fn spare_space_allows_the_archive_to_grow_whatever_is_stored() {
+    let (mut random, mut spare_count) = (fastrand::Rng::with_seed(1), 0);
+    for _ in 0..10_000 {
+        let scale = 1 << random.u32(4..16);
+        let mut mib = || random.u64(0..scale);
+        let (database, free, wanted, next_backup) = (mib(), mib(), mib() * MIB / 8, mib() * MIB / 8);
+        let mut usage = disk(database + free, database);
+        (usage.backups, usage.archive) = (None, None);
+        if free % 4 == 0 {
+            (usage.database, usage.log) = (None, None);
+        }
+        if !usage.divide(&DEFAULTS).has_spare(wanted + next_backup) {
+            continue;
+        }
+
+        spare_count += 1;
+        (usage.backups, usage.archive) = (Some(ByteSize::from_mib(mib())), Some(ByteSize::from_mib(mib())));
+        assert_eq!(
+            usage.divide(&DEFAULTS).missing_for_archive(wanted, next_backup),
+            0,
+            "{usage:?}"
+        );
+    }
+    assert!(spare_count > 1000);
+}

@@ -19,13 +19,14 @@ use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError, clien
 use crate::clock;
 use crate::command::{CommandError, Failure};
 use crate::config::StoragePrefix;
+use crate::desired::space::DiskUsage;
 use crate::output::StepStatus;
 
 /// Timeout for the next message of the log stream. A member sends one every second or two.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum size of the entries that are buffered in memory before they are stored.
 const BUFFERED_BYTES_MAX: usize = 4 << 20;
-/// A check of the disk examines every segment, so it is repeated only after this many bytes, or after this time.
+/// A check of the disk may examine every segment, so it is repeated only after this many bytes, or after this time.
 const SPACE_CHECK_BYTES: usize = 16 << 20;
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the final run before exit waits for a quorum to confirm that it has received all committed entries.
@@ -421,9 +422,14 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
     /// bytes that it may write before the next check.
     fn check_share(&mut self, bytes: usize) -> Result<usize, BackupError> {
         let space = self.archiver.local_backups();
-        let (shares, wanted) = (space.shares()?, bytes.max(SPACE_CHECK_BYTES));
-        let next_backup = self.member.status()?.size.bytes();
-        space.require(&shares, shares.missing_for_archive(wanted as u64, next_backup))?;
+        let (wanted, next_backup) = (bytes.max(SPACE_CHECK_BYTES), self.member.status()?.size.bytes());
+
+        // The size of the archive, for which every segment is examined, matters only if space is short.
+        let server = DiskUsage::without_backups(space.spec, space.dir)?.divide(space.spec);
+        if !server.has_spare(wanted as u64 + next_backup) {
+            let shares = space.shares()?;
+            space.require(&shares, shares.missing_for_archive(wanted as u64, next_backup))?;
+        }
         Ok(wanted)
     }
 
