@@ -103,6 +103,8 @@ fn google(remote: &Remote, keys: Option<&str>, transport: &HttpTransport) -> Res
     let mut builder = GoogleCloudStorageBuilder::new()
         .with_base_url(transport.base())
         .with_bucket_name(&remote.bucket)
+        // A batch goes through the JSON API, which reports a refusal only inside a successful response.
+        .with_disable_bulk_delete(true)
         .with_retry(retries())
         .with_http_connector(transport.clone());
     if let Some(text) = keys {
