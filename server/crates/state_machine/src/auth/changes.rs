@@ -226,10 +226,10 @@ impl Auth {
     /// Marks a role as unsaved, and discards the merged permissions of its users.
     fn record_role_change(&mut self, name: &str, batch: &mut Batch) {
         self.unsaved_roles.insert(name.to_owned());
-        let mut by_roles = HashMap::new();
+        let mut by_roles: HashMap<_, Arc<_>> = HashMap::new();
         for holder in self.users_with_role(name) {
             let user = Arc::make_mut(self.users.get_mut(&holder).expect("the holder exists"));
-            user.access = Arc::clone(by_roles.entry(user.roles.clone()).or_insert_with(Arc::default));
+            user.access = Arc::clone(by_roles.entry(user.roles.clone()).or_default());
         }
         self.bump_revision(batch);
     }
