@@ -1,11 +1,12 @@
 //! Checks the contents of a database file: pages, then records.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use mvcc::{CHECKSUM_BUCKET, ChangePosition, ChecksumReport, KeyValue, LeaseId, RecordKey, Revision};
 use prost::Message;
 use proto::leasepb;
@@ -276,7 +277,7 @@ impl HistoryChecker {
     fn for_partition(number: u64, parts: u64) -> HistoryChecker {
         HistoryChecker {
             partition: (number, parts),
-            keys: HashMap::new(),
+            keys: HashMap::default(),
             records: 0,
             was_bumped: false,
             reached: ChangePosition::first(Revision(0)),
@@ -312,8 +313,8 @@ impl HistoryChecker {
         if !self.covers(pair.key()) {
             return Ok(());
         }
-        let before = self.keys.get(pair.key());
-        check_record(at, &pair, before).map_err(|what| RecordError {
+        let before = self.keys.get_mut(pair.key());
+        check_record(at, &pair, before.as_deref()).map_err(|what| RecordError {
             key: format!(" of key {}", display_key(pair.key())),
             what,
         })?;
@@ -323,7 +324,10 @@ impl HistoryChecker {
             version: pair.version,
             lease: pair.lease,
         };
-        self.keys.insert(pair.key().into(), metadata);
+        match before {
+            Some(before) => *before = metadata,
+            None => _ = self.keys.insert(pair.key().into(), metadata),
+        }
         Ok(())
     }
 
