@@ -13,6 +13,7 @@ mod cluster;
 mod connection;
 mod deployed;
 mod fan_out;
+mod features;
 mod history;
 mod housekeeping;
 mod join;
@@ -185,6 +186,7 @@ async fn compare(options: &Options) {
         startup::run(options.keys, options.value_bytes).await;
     }
     compare_single_members(options).await;
+    features::run(options).await;
     noisy_neighbour::run(options).await;
     slow_disks::run(options).await;
     join::run(options).await;
