@@ -143,11 +143,11 @@ impl Store {
         match feature {
             Feature::ResumedKeys => {
                 self.resume(|directory| (format!("{directory}/key"), String::new()))
-                    .await
+                    .await;
             }
             Feature::ResumedPrefixes => {
                 self.resume(|directory| (format!("{directory}/"), format!("{directory}0")))
-                    .await
+                    .await;
             }
             Feature::KeysOnly => {
                 let listed = client
