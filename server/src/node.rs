@@ -98,7 +98,8 @@ impl Node {
         let starter = wiring.thread_starter();
 
         // 3. The connections to the other members.
-        let peer_handler = wiring.peer_handler();
+        let is_forced = config.force_new_cluster && !is_new;
+        let peer_handler = wiring.peer_handler(is_forced.then_some(recovered.last_index));
         let runtime = raft_runtime().map_err(cannot_start_thread)?;
         let transport = wiring.start_transport(peer_handler.clone(), &origin, &runtime);
         let members = machine.members();

@@ -38,6 +38,8 @@ pub(crate) struct PeerHandler {
     /// The local member, set once it is constructed. Weak, because the member holds the transport, which holds this
     /// handler.
     pub member: OnceLock<Weak<LocalMember>>,
+    /// After `--force-new-cluster`: the index of the entry that removes the last of the other members.
+    pub forced_index: Option<u64>,
 }
 
 impl PeerHandler {
@@ -122,7 +124,13 @@ impl PeerHandler {
 }
 
 impl TransportHandler for PeerHandler {
-    fn step(&self, envelopes: Vec<Envelope>) {
+    fn step(&self, mut envelopes: Vec<Envelope>) {
+        // The former members are connected until their removal is applied. If they still have a leader, its log conflicts
+        // with the forced entries, and this member would stop as diverged.
+        if let Some(forced_index) = self.forced_index {
+            let is_removing = self.views.load().applied.index < forced_index;
+            envelopes.retain(|envelope| !is_removing && !self.is_removed(envelope.from()));
+        }
         self.raft.send_lossy(envelopes.into_iter().map(RaftInput::Step));
     }
 

@@ -183,12 +183,13 @@ impl<'c> Wiring<'c> {
     }
 
     /// The handler for the requests of other members. The caller sets its `member` once that exists.
-    pub(super) fn peer_handler(&self) -> Arc<PeerHandler> {
+    pub(super) fn peer_handler(&self, forced_index: Option<u64>) -> Arc<PeerHandler> {
         Arc::new(PeerHandler {
             raft: self.raft.clone(),
             failure: self.failure.clone(),
             views: self.views.clone(),
             member: OnceLock::new(),
+            forced_index,
         })
     }
 
