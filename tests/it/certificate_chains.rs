@@ -293,7 +293,7 @@ fn add_constraint_combinations(pki: &mut Pki, root: &Chain) {
             ("a name of another kind", vec![names(URI, "spiffe://c.test")]),
             ("a URI without a host", vec![names(URI, "urn:a")]),
             ("stricter: quoted mailbox", vec![names(EMAIL, "\"m e\"@a.test")]),
-            ("stricter: IPv4-mapped address", vec![names(IP, "::ffff:10.0.0.1")]),
+            ("an IPv4-mapped address", vec![names(IP, "::ffff:10.0.0.1")]),
         ];
         for (case, extensions) in leaves {
             pki.case(&format!("{case} below a {level}"), &issuer, &extensions);

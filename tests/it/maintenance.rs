@@ -216,7 +216,9 @@ async fn status_reports_member_state(product: Product) {
     alarm(&client, ACTIVATE, 5, NOSPACE_ALARM).await;
     let errors = client.status().await.errors;
     assert_eq!(errors.len(), 1, "{product:?}");
-    assert_eq!(errors[0].trim_end(), "memberID:5 alarm:NOSPACE", "{product:?}");
+    // Go's protobuf varies the number of spaces between builds.
+    let words = Vec::from_iter(errors[0].split_whitespace());
+    assert_eq!(words, ["memberID:5", "alarm:NOSPACE"], "{product:?}");
     let dynamic = DynamicClient::connect(&member.endpoint()).await;
     let response = dynamic.call_encoded("etcdserverpb.Maintenance/Defragment", &[], "");
     assert_eq!(

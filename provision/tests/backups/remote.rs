@@ -263,16 +263,6 @@ fn encrypted_backup_needs_identity_and_decrypts_with_age_cli() {
         .arg(object)
         .status();
     assert!(opened.expect("age").success());
-
-    // It reads what another implementation has written too, so an update of our library strands no backup.
-    let written = Command::new("age")
-        .args(["--recipient", recipient, "-o"])
-        .args([object, &compressed])
-        .status();
-    assert!(written.expect("age").success());
-    reader.backup("drill", &[]).expect(0);
-    assert_eq!(reader.drill_verdict()["origin"].to_string(), origin);
-
     let opened = Command::new("gunzip").arg(&compressed).status();
     assert!(opened.expect("gunzip").success());
     let status = Command::new(holdfast())

@@ -11,7 +11,7 @@ mask_output() {
         -e 's/\<[0-9a-f]{8,16}\>/N/g' \
         -e 's/(^|[ (])[0-9]+(\.[0-9]+)?( ?[KMGT]?i?B| [mu]?s)?\>([^.]|\. |\.?$)/\1N\4/g' \
         -e 's/ +/ /g; s/ [0-9]+\>([ ,]|$)/ N\1/g' \
-        -e 's/N (second|minute)s? ago/N ago/' \
+        -e 's/ % (N (second|minute)s? ago|none)$/ % AGE/' \
         -e 's/N (keys|entries|entry|key)\>/N items/g' \
         -e 's/(backup of TIME), .*, N items/\1, N items/' \
         -e 's/\<(leader|follower)\>/ROLE/g' \

@@ -90,6 +90,10 @@ impl ScratchDir {
 }
 
 fn messages() -> Vec<FuzzTarget> {
+    // The first name that is not UTF-8 loads the descriptors. That memory must not count against a later input.
+    let role_add = Bytes::from_static(b"\x82\x4b\x03\x0a\x01\xff");
+    assert!(Command::decode(&role_add).is_ok());
+
     vec![
         FuzzTarget::new("an entry of the log", corpus::requests(), |bytes| {
             Command::decode(&Bytes::copy_from_slice(bytes)).is_ok()
