@@ -76,6 +76,7 @@ impl Fixture {
             failure: failure.clone(),
             views: views.clone(),
             member: OnceLock::new(),
+            forced_index: None,
         };
         let handle = || runtime.handle().clone();
         let transport = Transport::start(settings, Arc::new(channels), handle(), handle());
