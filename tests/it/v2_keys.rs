@@ -9,6 +9,7 @@ use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::{http, offline_tool};
 use prerequisites::require;
+use proto::etcdserverpb::MemberPromoteRequest;
 use storage::disk::real::RealDisk;
 use storage::wal;
 
@@ -97,7 +98,15 @@ async fn refused_member_keeps_the_quorum_and_joins_once_the_keys_are_deleted() {
     let (mut joining, id) = cluster.join_as_learner(Product::Holdfast).await;
     assert_refuses(&mut joining);
 
-    cluster.promote(id).await;
+    // The learner may have stopped before its last acknowledgement reached the leader, which then promotes it only after
+    // another start.
+    let mut members = cluster.members[0].client().cluster;
+    retry(async || {
+        joining.launch();
+        assert_refuses(&mut joining);
+        members.member_promote(MemberPromoteRequest { id }).await
+    })
+    .await;
     joining.launch();
     joining.wait_for_log_line("keeps the quorum", 0).await;
     retry(async || cluster.members[0].client().put("v3", "written").await).await;
