@@ -9,9 +9,10 @@ use holdfast_tests::etcdctl::etcdctl;
 use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::offline_tool::{CommandOutput, run};
-use holdfast_tests::test_both_products;
 use holdfast_tests::tools::EtcdVersion;
+use holdfast_tests::{requests, test_both_products};
 use prerequisites::{available, require};
+use proto::etcdserverpb::RangeResponse;
 use serde_json::Value;
 
 pub(super) const PRODUCTS: [Product; 2] = [Product::Holdfast, Product::Etcd(EtcdVersion::V3_7)];
@@ -85,19 +86,75 @@ async fn history_lists_all_changes_and_compaction_point(product: Product) {
 }
 test_both_products!(history_lists_all_changes_and_compaction_point, EtcdVersion::V3_7);
 
+/// Small and large changes alternate, so that the windows in which the tool reads them both shrink and grow.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn limit_keeps_the_newest_changes_of_several_pages() {
+async fn history_larger_than_a_window_is_complete_and_newest_first() {
     let member = PRODUCTION.start(Product::Holdfast).await;
-    for number in 0..30 {
-        let put = member.client().put(format!("k/{number}"), vec![b'.'; 400_000]).await;
-        put.expect("a put");
+    let (client, mut revisions) = (member.client(), Vec::new());
+    for (count, bytes) in [(20, 10), (25, 1_000_000), (60, 10), (20, 1_000_000), (5, 10)] {
+        for number in 0..count {
+            let put = client.put(format!("k/{number}"), vec![0; bytes]).await.expect("a put");
+            revisions.insert(0, put.header.expect("a header").revision);
+            client.put("other", "value").await.expect("a put");
+        }
     }
+    let printed = run_tool(&member, &["history", "k/", "--prefix"]).success();
+    let listed = printed
+        .lines()
+        .filter_map(|line| line.strip_prefix("revision ")?.split(' ').next()?.parse().ok());
+    assert_eq!(listed.collect::<Vec<i64>>(), revisions);
+
     let printed = run_tool(&member, &["history", "k/", "--prefix", "--limit=3", "-w", "json"]).success();
-    let history: serde_json::Value = serde_json::from_str(&printed).expect("JSON");
+    let history: Value = serde_json::from_str(&printed).expect("JSON");
     let changes = history["changes"].as_array().expect("a list").iter();
-    assert_eq!(Vec::from_iter(changes.map(|change| &change["revision"])), [31, 30, 29]);
-    assert_eq!(history["left_out"], 27);
+    assert_eq!(
+        Vec::from_iter(changes.map(|change| &change["revision"])),
+        &revisions[..3]
+    );
+    assert_eq!(history["left_out"], revisions.len() - 3);
+}
+
+/// The pages of the two states end at different keys.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn diff_and_undo_join_states_of_several_pages() {
+    let member = PRODUCTION.start(Product::Holdfast).await;
+    let client = member.client();
+    let write = async |numbers: Vec<u32>, value: &'static str| {
+        for batch in numbers.chunks(100) {
+            let puts = batch
+                .iter()
+                .map(|number| requests::op_put(format!("k/{number:03}"), value));
+            client.txn(requests::txn(puts.collect())).await.expect("written");
+        }
+    };
+    write((0..600).step_by(2).collect(), "old").await;
+    let before = client.all_keys().await;
+    let revision = before.header.expect("a header").revision.to_string();
+    write((0..900).step_by(3).collect(), "new").await;
+    client.delete("k/100", "k/400").await.expect("deleted");
+
+    let printed = run_tool(&member, &["diff", "k/", "--since-revision", &revision]).success();
+    let listed = printed.lines().filter_map(|line| line.split_once("  k/"));
+    let listed = listed.map(|(kind, rest)| (rest[..3].parse().expect("a number"), kind));
+    let expected = (0..900).filter_map(|number| {
+        let (was_there, is_deleted) = (number < 600 && number % 2 == 0, (100..400).contains(&number));
+        match (was_there, is_deleted, number % 3 == 0) {
+            (true, true, _) => Some((number, "deleted")),
+            (true, false, true) => Some((number, "changed")),
+            (false, false, true) => Some((number, "created")),
+            _ => None,
+        }
+    });
+    assert_eq!(Vec::from_iter(listed), Vec::from_iter(expected));
+
+    run_tool(
+        &member,
+        &["undo", "k/", "--prefix", "--to-revision", &revision, "--yes"],
+    )
+    .success();
+    let content = |all: RangeResponse| Vec::from_iter(all.kvs.into_iter().map(|pair| (pair.key, pair.value)));
+    assert_eq!(content(client.all_keys().await), content(before));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

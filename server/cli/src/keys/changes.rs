@@ -7,85 +7,179 @@ use bytes::Bytes;
 use proto::holdfastpb::past_client::PastClient;
 use proto::holdfastpb::{PastChange, PastChangesRequest, PastPlace};
 use proto::mvccpb::KeyValue;
+use serde_json::Value;
 use tonic::Code;
 
 use super::{KeySelector, display};
 use crate::client::Connection;
-use crate::{CommandError, time_format};
+use crate::{CommandError, ToolExit, time_format};
 
-/// The history of some keys, as returned by a member.
-#[derive(Default)]
-pub(super) struct KeyHistory {
-    /// The changes, oldest first.
-    pub(super) changes: Vec<PastChange>,
+/// [`visit_newest_first`] holds at most this much, unless a single revision is larger.
+const WINDOW_BYTES_MAX: usize = 16 << 20;
+
+/// The revisions that a member's history covers.
+#[derive(Clone, Copy, Default)]
+pub(super) struct HistoryBounds {
     /// The compaction revision: versions replaced before it are gone. 0 if there was no compaction.
     pub(super) compacted: i64,
     pub(super) newest: i64,
-    /// The number of older changes that a limit has left out.
-    pub(super) left_out: usize,
 }
 
-impl KeyHistory {
-    pub(super) fn keep_newest(&mut self, limit: usize) {
-        let surplus = self.changes.len().saturating_sub(limit);
-        self.changes.drain(..surplus);
-        self.left_out += surplus;
+/// Reads the changes within some revisions, oldest first.
+struct ChangePages<'a> {
+    connection: &'a Connection,
+    keys: &'a KeySelector,
+    next: Option<PastPlace>,
+    last_revision: i64,
+    /// `None` until the first response, which a server without this API, such as etcd, does not give.
+    bounds: Option<HistoryBounds>,
+}
+
+impl<'a> ChangePages<'a> {
+    fn new(connection: &'a Connection, keys: &'a KeySelector, revisions: RangeInclusive<i64>) -> ChangePages<'a> {
+        let (revision, last_revision) = revisions.into_inner();
+        ChangePages {
+            connection,
+            keys,
+            next: Some(PastPlace { revision, sub: 0 }),
+            last_revision,
+            bounds: None,
+        }
+    }
+
+    async fn next(&mut self) -> Result<Option<Vec<PastChange>>, CommandError> {
+        if self.next.is_none() {
+            return Ok(None);
+        }
+        let connection = self.connection;
+        let request = PastChangesRequest {
+            key: self.keys.key.clone().into(),
+            range_end: self.keys.end.clone().into(),
+            from: self.next.take(),
+            newest: 0,
+        };
+        let mut client = PastClient::new(connection.channel.clone()).max_decoding_message_size(usize::MAX);
+        let mut response = match client.changes(connection.request(request)).await {
+            Ok(response) => response.into_inner(),
+            Err(status) if status.code() == Code::Unimplemented && self.bounds.is_none() => return Ok(None),
+            Err(status) => return Err(connection.call_error("return the changes", &status)),
+        };
+        self.bounds = Some(HistoryBounds {
+            compacted: response.compact_revision,
+            newest: response.header.map_or(0, |header| header.revision),
+        });
+        self.next = response.next.filter(|next| next.revision <= self.last_revision);
+        (response.changes).retain(|change| pair(change).is_some_and(|pair| pair.mod_revision <= self.last_revision));
+        Ok(Some(response.changes))
     }
 }
 
-/// Fetches the newest `limit` changes since a revision that have not been compacted. Returns `None` if the server lacks
-/// this API, as etcd does.
-pub(super) async fn find(
+/// Visits the changes from revision `from` on that have not been compacted. Returns `None` if the server lacks this API.
+///
+/// A member returns changes oldest first, so a long history is read in windows of revisions, from its end backwards.
+pub(super) async fn visit_newest_first(
     connection: &Connection,
     keys: &KeySelector,
     from: i64,
-    limit: usize,
-) -> Result<Option<KeyHistory>, CommandError> {
-    let mut client = PastClient::new(connection.channel.clone()).max_decoding_message_size(usize::MAX);
-    let mut found = KeyHistory::default();
-    let mut next = Some(PastPlace { revision: from, sub: 0 });
-    while next.is_some() {
-        let request = PastChangesRequest {
-            key: keys.key.clone().into(),
-            range_end: keys.end.clone().into(),
-            from: next,
-            newest: 0,
+    mut visit: impl FnMut(&PastChange) -> Result<(), ToolExit>,
+) -> Result<Option<HistoryBounds>, ToolExit> {
+    let (mut last, mut span) = (i64::MAX, i64::MAX);
+    let mut newest = None;
+    loop {
+        let first = last.saturating_sub(span - 1).max(from);
+        let mut pages = ChangePages::new(connection, keys, first..=last);
+        let (mut window, mut bytes) = (Vec::new(), 0);
+        while (bytes <= WINDOW_BYTES_MAX || first == last)
+            && let Some(page) = pages.next().await?
+        {
+            bytes += page.iter().map(held_bytes).sum::<usize>();
+            window.extend(page);
+        }
+        let Some(bounds) = pages.bounds else {
+            return Ok(None);
         };
-        let response = match client.changes(connection.request(request)).await {
-            Ok(response) => response.into_inner(),
-            Err(status) if status.code() == Code::Unimplemented => return Ok(None),
-            Err(status) => return Err(connection.call_error("return the changes", &status)),
-        };
-        found.changes.extend(response.changes);
-        found.compacted = response.compact_revision;
-        found.newest = response.header.map_or(0, |header| header.revision);
-        next = response.next;
 
-        // Dropping changes moves the others, so it waits until that is worthwhile.
-        if found.changes.len() / 2 >= limit || next.is_none() {
-            found.keep_newest(limit);
+        if let Some(reached) = pages.next {
+            // The window is too large. Its beginning shows how many revisions fit.
+            let oldest = window.first().and_then(pair).map_or(first, |pair| pair.mod_revision);
+            (last, span) = (last.min(bounds.newest), ((reached.revision - oldest) / 2).max(1));
+            continue;
+        }
+        let newest = *newest.get_or_insert(last.min(bounds.newest));
+        window.iter().rev().try_for_each(&mut visit)?;
+        if first == from {
+            return Ok(Some(HistoryBounds { newest, ..bounds }));
+        }
+        last = first - 1;
+        if bytes < WINDOW_BYTES_MAX / 4 {
+            span = span.saturating_mul(2);
         }
     }
-    Ok(Some(found))
 }
 
-/// The last change of each key within these revisions, without its event. Empty if the server is etcd.
+fn held_bytes(change: &PastChange) -> usize {
+    size_of::<PastChange>() + pair(change).map_or(0, |pair| pair.key.len() + pair.value.len())
+}
+
+/// When and by whom a change was made, as far as the member knows.
+#[derive(Default)]
+pub(crate) struct ChangeOrigin {
+    /// A Unix time, or 0.
+    second: i64,
+    is_upper_bound: bool,
+    user: String,
+}
+
+impl ChangeOrigin {
+    pub(crate) fn of(change: &PastChange) -> ChangeOrigin {
+        ChangeOrigin {
+            second: change.second,
+            is_upper_bound: change.is_upper_bound,
+            user: change.user.clone(),
+        }
+    }
+
+    /// The time and the author, where known, each preceded by `separator`.
+    pub(crate) fn format(&self, separator: &str) -> String {
+        let mut text = String::new();
+        if self.second != 0 {
+            text += &format!("{separator}{}", time_format::format_utc(self.second));
+            if self.is_upper_bound {
+                text += " or earlier";
+            }
+        }
+        if !self.user.is_empty() {
+            text += &format!("{separator}by {}", display::key(self.user.as_bytes()));
+        }
+        text
+    }
+
+    pub(super) fn json_time(&self) -> Value {
+        (self.second > 0).then(|| time_format::format_utc(self.second)).into()
+    }
+
+    pub(super) fn json_user(&self) -> Value {
+        (!self.user.is_empty()).then_some(self.user.as_str()).into()
+    }
+}
+
+/// The last change of each key within these revisions. Empty if the server is etcd.
 pub(crate) async fn last_changes_in(
     connection: &Connection,
     keys: &KeySelector,
     revisions: RangeInclusive<i64>,
-) -> Result<HashMap<Bytes, PastChange>, CommandError> {
+) -> Result<HashMap<Bytes, ChangeOrigin>, CommandError> {
+    let mut last = HashMap::new();
     if revisions.is_empty() {
-        return Ok(HashMap::new());
+        return Ok(last);
     }
-    let found = find(connection, keys, *revisions.start(), usize::MAX).await?;
-    let changes = found.map_or_else(Vec::new, |found| found.changes);
-    let last = changes.into_iter().filter_map(|mut change| {
-        let pair = change.event.take()?.kv?;
-        let is_within = revisions.contains(&pair.mod_revision);
-        is_within.then_some((pair.key, change))
-    });
-    Ok(last.collect())
+    let mut pages = ChangePages::new(connection, keys, revisions);
+    while let Some(page) = pages.next().await? {
+        // The key is copied, because it shares its memory with the whole page.
+        let with_key = |change| Some((Bytes::copy_from_slice(&pair(change)?.key), ChangeOrigin::of(change)));
+        last.extend(page.iter().filter_map(with_key));
+    }
+    Ok(last)
 }
 
 /// Whether the history contains any of `keys`. Returns false if the request fails.
@@ -100,21 +194,6 @@ pub(super) async fn any_exist(connection: &Connection, keys: &KeySelector) -> bo
     response.is_ok_and(|response| !response.get_ref().changes.is_empty())
 }
 
-pub(super) fn pair(change: &PastChange) -> Option<&KeyValue> {
+pub(crate) fn pair(change: &PastChange) -> Option<&KeyValue> {
     change.event.as_ref()?.kv.as_ref()
-}
-
-/// The time and author of a change, where known, each preceded by `separator`.
-pub(crate) fn format_time_and_author(change: &PastChange, separator: &str) -> String {
-    let mut text = String::new();
-    if change.second != 0 {
-        text += &format!("{separator}{}", time_format::format_utc(change.second));
-        if change.is_upper_bound {
-            text += " or earlier";
-        }
-    }
-    if !change.user.is_empty() {
-        text += &format!("{separator}by {}", display::key(change.user.as_bytes()));
-    }
-    text
 }

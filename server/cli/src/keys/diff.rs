@@ -1,20 +1,19 @@
 //! `holdfast diff`: shows what has changed in keys since a time.
 
-use std::collections::HashMap;
 use std::ffi::OsString;
-use std::fmt::Write as _;
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
-use bytes::Bytes;
-use proto::holdfastpb::PastChange;
+use proto::etcdserverpb::RangeRequest;
 use proto::mvccpb::KeyValue;
-use serde_json::json;
+use serde_json::Value;
 
-use super::{KeySelector, changes, display, join_by_key, past_read_error, read, resolve_revision};
+use super::change_list::ChangeList;
+use super::changes::{self, ChangeOrigin};
+use super::pages::{KeyVersions, PagedRange, fetch_page};
+use super::{KeySelector, display, past_read_error, resolve_revision};
 use crate::client::{ClientArguments, block_on};
+use crate::kv::output::{JsonObject, print_line};
 use crate::output_format::{TextOrJson, pluralize};
-use crate::{CommandError, ToolExit, time_format};
+use crate::{ToolExit, time_format};
 
 /// Show which keys were created, changed and deleted since a time or revision.
 #[derive(clap::Args)]
@@ -39,142 +38,107 @@ pub(crate) struct Arguments {
     write_out: TextOrJson,
 }
 
-struct Diff {
-    since: i64,
-    /// The Unix time given with `--since`, if any.
-    second: Option<i64>,
-    revision: i64,
-    /// The changed keys, in key order.
-    changes: Vec<KeyDiff>,
-    /// The number of keys that were written, but have their old value and lease again.
-    rewritten: usize,
-    last: HashMap<Bytes, PastChange>,
+pub(crate) fn run(arguments: &Arguments) -> Result<(), ToolExit> {
+    block_on(async { Ok(print_diff(arguments).await) })?
 }
 
-/// The old and the new version of a key.
-struct KeyDiff {
-    key: Bytes,
-    then: Option<KeyValue>,
-    now: Option<KeyValue>,
-}
-
-impl KeyDiff {
-    fn kind(&self) -> &'static str {
-        match (&self.then, &self.now) {
-            (None, _) => "created",
-            (_, None) => "deleted",
-            _ => "changed",
-        }
-    }
-}
-
-pub(crate) fn run(arguments: &Arguments) -> Result<String, ToolExit> {
-    let diff = block_on(diff(arguments))?;
-    Ok(match arguments.write_out {
-        TextOrJson::Simple => format_text(&diff),
-        TextOrJson::Json => format_json(&diff),
-    })
-}
-
-async fn diff(arguments: &Arguments) -> Result<Diff, CommandError> {
+async fn print_diff(arguments: &Arguments) -> Result<(), ToolExit> {
     let (time, revision) = (arguments.since.as_deref(), arguments.since_revision);
     let (since, second) = resolve_revision(&arguments.client, "since", time, revision).await?;
     let client = &arguments.client;
     let connection = client.connect_with_quorum(&client.endpoints()).await?;
     let keys = KeySelector::new(&arguments.name, true);
-    let advice =
-        "`holdfast history` shows the versions that remain, and `provision backup history` reads the log archive";
-    let then = read(&connection, &keys, since).await;
-    let (then, _) = then.map_err(|status| past_read_error(&connection, since, &status, advice))?;
-    let (now, revision) = read(&connection, &keys, 0)
-        .await
-        .map_err(|status| connection.call_error("read the keys", &status))?;
-    let (mut changes, mut rewritten) = (Vec::new(), 0);
-    for (key, versions) in join_by_key(then, now) {
-        match versions {
-            (Some(then), Some(now)) if (&then.value, then.lease) == (&now.value, now.lease) => {
-                rewritten += usize::from(then.mod_revision != now.mod_revision);
-            }
-            (then, now) => changes.push(KeyDiff { key, then, now }),
-        }
-    }
-    Ok(Diff {
-        since,
-        second,
-        revision,
-        changes,
-        rewritten,
-        last: changes::last_changes_in(&connection, &keys, since + 1..=revision).await?,
-    })
-}
-
-fn format_text(diff: &Diff) -> String {
-    let mut text = String::new();
-    // Writing to a String cannot fail.
-    if let Some(second) = diff.second {
-        let time = time_format::format_with_age(second);
-        let _ = writeln!(text, "Since {time}, revision {}", diff.since);
-    }
-    for change in &diff.changes {
-        let (old, new) = match (&change.then, &change.now) {
-            (Some(then), Some(now)) => {
-                let (old, new) = display::versions(&then.value, &now.value);
-                (Some(old), Some(new))
-            }
-            (then, now) => {
-                let value = |pair: &KeyValue| display::value(&pair.value);
-                (then.as_ref().map(value), now.as_ref().map(value))
-            }
-        };
-        let last = diff.last.get(&change.key);
-        let about = last.map(|last| changes::format_time_and_author(last, " ").trim_start().to_owned());
-        let about = about.filter(|about| !about.is_empty());
-        let _ = write!(text, "{}  {}", change.kind(), display::key(&change.key));
-        let cells = [new, about, old.map(|old| format!("(was {old})"))];
-        for cell in cells.into_iter().flatten() {
-            let _ = write!(text, "  {cell}");
-        }
-        text.push('\n');
-    }
-    let count = diff.changes.len();
-    let _ = write!(
-        text,
-        "{} {} between revisions {} and {}",
-        pluralize(count, "key"),
-        if count == 1 { "differs" } else { "differ" },
-        diff.since,
-        diff.revision
-    );
-    if diff.rewritten > 0 {
-        let keys = pluralize(diff.rewritten, "key");
-        let _ = write!(text, "; {keys} rewritten with the same value");
-    }
-    text + "\n"
-}
-
-/// Formats the diff as JSON. Keys and values are in Base64, as in etcd's JSON.
-fn format_json(diff: &Diff) -> String {
-    let version = |pair: &KeyValue| {
-        let value = BASE64_STANDARD.encode(&pair.value);
-        json!({"value": value, "revision": pair.mod_revision, "lease": pair.lease})
+    let fetch = async |request: RangeRequest| {
+        let advice =
+            "`holdfast history` shows the versions that remain, and `provision backup history` reads the log archive";
+        let revision = request.revision;
+        let page = fetch_page(&connection, request).await;
+        page.map_err(|status| past_read_error(&connection, revision, &status, advice))
     };
-    let changes = diff.changes.iter().map(|change| {
-        let last = diff.last.get(&change.key);
-        json!({
-            "key": BASE64_STANDARD.encode(&change.key),
-            "change": change.kind(),
-            "old": change.then.as_ref().map(version),
-            "new": change.now.as_ref().map(version),
-            "time": last.filter(|last| last.second > 0).map(|last| time_format::format_utc(last.second)),
-            "user": last.map(|last| &last.user).filter(|user| !user.is_empty()),
-        })
-    });
-    let object = json!({
-        "time": diff.second.map(time_format::format_utc),
-        "since_revision": diff.since,
-        "revision": diff.revision,
-        "changes": changes.collect::<Vec<_>>(),
-        "rewritten": diff.rewritten,
-    });
-    format!("{object}\n")
+    let mut then = PagedRange::open(&keys, since, fetch).await?;
+    let mut now = PagedRange::open(&keys, 0, fetch).await?;
+    let revision = now.revision();
+    let origins = changes::last_changes_in(&connection, &keys, since + 1..=revision).await?;
+
+    if let (Some(second), TextOrJson::Simple) = (second, arguments.write_out) {
+        let time = time_format::format_with_age(second);
+        print_line(&format!("Since {time}, revision {since}"))?;
+    }
+    let mut output = ChangeList::new(arguments.write_out);
+    let (mut changed, mut rewritten) = (0, 0);
+    let unknown = ChangeOrigin::default();
+    while let Some(versions) = KeyVersions::take(&mut then, &mut now) {
+        if versions.is_same() {
+            let written = |pair: &Option<KeyValue>| pair.as_ref().map(|pair| pair.mod_revision);
+            rewritten += usize::from(written(&versions.then) != written(&versions.now));
+        } else {
+            changed += 1;
+            let origin = origins.get(&versions.key).unwrap_or(&unknown);
+            output.item(|| format_line(&versions, origin), || json_object(&versions, origin))?;
+        }
+        then.refill(fetch).await?;
+        now.refill(fetch).await?;
+    }
+
+    let verb = if changed == 1 { "differs" } else { "differ" };
+    let mut summary = format!(
+        "{} {verb} between revisions {since} and {revision}",
+        pluralize(changed, "key")
+    );
+    if rewritten > 0 {
+        summary += &format!("; {} rewritten with the same value", pluralize(rewritten, "key"));
+    }
+    let totals = JsonObject::default()
+        .always("revision", revision)
+        .always("rewritten", rewritten)
+        .always("since_revision", since)
+        .always("time", Value::from(second.map(time_format::format_utc)));
+    output.finish(&(summary + "\n"), &totals)
+}
+
+fn kind(versions: &KeyVersions) -> &'static str {
+    match (&versions.then, &versions.now) {
+        (None, _) => "created",
+        (_, None) => "deleted",
+        _ => "changed",
+    }
+}
+
+fn format_line(versions: &KeyVersions, origin: &ChangeOrigin) -> String {
+    let (old, new) = match (&versions.then, &versions.now) {
+        (Some(then), Some(now)) => {
+            let (old, new) = display::versions(&then.value, &now.value);
+            (Some(old), Some(new))
+        }
+        (then, now) => {
+            let value = |pair: &KeyValue| display::value(&pair.value);
+            (then.as_ref().map(value), now.as_ref().map(value))
+        }
+    };
+    let origin = Some(origin.format(" ").trim_start().to_owned()).filter(|origin| !origin.is_empty());
+    let mut line = format!("{}  {}", kind(versions), display::key(&versions.key));
+    for cell in [new, origin, old.map(|old| format!("(was {old})"))]
+        .into_iter()
+        .flatten()
+    {
+        line.extend(["  ", &cell]);
+    }
+    line
+}
+
+/// Keys and values are in Base64, as in etcd's JSON.
+fn json_object(versions: &KeyVersions, origin: &ChangeOrigin) -> JsonObject {
+    let version = |pair: &KeyValue| {
+        JsonObject::default()
+            .always("lease", pair.lease)
+            .always("revision", pair.mod_revision)
+            .base64("value", &pair.value)
+    };
+    JsonObject::default()
+        .text("change", kind(versions))
+        .base64("key", &versions.key)
+        .nullable("new", versions.now.as_ref().map(version))
+        .nullable("old", versions.then.as_ref().map(version))
+        .always("time", origin.json_time())
+        .always("user", origin.json_user())
 }

@@ -13,7 +13,8 @@ use proto::mvccpb::KeyValue;
 use serde_json::json;
 use tonic::Code;
 
-use super::{KeySelector, display, for_each};
+use super::pages::for_each;
+use super::{KeySelector, display};
 use crate::client::{ClientArguments, Connection, block_on};
 use crate::output_format::{TextOrJson, binary_size};
 use crate::{CommandError, ToolExit};

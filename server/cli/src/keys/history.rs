@@ -1,25 +1,23 @@
 //! `holdfast history`: shows all versions of a key that the cluster still has.
 
 use std::ffi::{OsStr, OsString};
-use std::fmt::Write as _;
 use std::num::NonZeroUsize;
 use std::os::unix::ffi::OsStrExt;
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use holdfast_server::console::print_error;
 use proto::etcdserverpb::RangeRequest;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::holdfastpb::PastChange;
+use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
-use serde_json::json;
 
-use super::changes::{self, KeyHistory};
+use super::change_list::ChangeList;
+use super::changes::{self, ChangeOrigin};
 use super::{KeySelector, display, resolve_revision, watch_history};
 use crate::client::{ClientArguments, Connection, block_on};
-use crate::kv::output::{JsonObject, json_array};
+use crate::kv::output::JsonObject;
 use crate::output_format::{TextOrJson, pluralize};
-use crate::{CommandError, ToolExit, time_format};
+use crate::{ToolExit, time_format};
 
 /// Show the past versions of keys.
 ///
@@ -49,16 +47,11 @@ pub(crate) struct Arguments {
     write_out: TextOrJson,
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<String, ToolExit> {
-    let (found, since) = block_on(find(arguments))?;
-    Ok(match arguments.write_out {
-        TextOrJson::Simple => format_lines(&found.changes, arguments.prefix) + &footer(&found, since),
-        TextOrJson::Json => format_json(&found),
-    })
+pub(crate) fn run(arguments: &Arguments) -> Result<(), ToolExit> {
+    block_on(async { Ok(print_history(arguments).await) })?
 }
 
-/// Fetches the changes. Also returns the revision after which the changes start, or 0 if they cover the whole history.
-async fn find(arguments: &Arguments) -> Result<(KeyHistory, i64), CommandError> {
+async fn print_history(arguments: &Arguments) -> Result<(), ToolExit> {
     let since = match (arguments.since.as_deref(), arguments.since_revision) {
         (None, None) => 0,
         (time, revision) => resolve_revision(&arguments.client, "since", time, revision).await?.0,
@@ -67,19 +60,42 @@ async fn find(arguments: &Arguments) -> Result<(KeyHistory, i64), CommandError> 
     let connection = client.connect_responding(&client.endpoints()).await?;
     let keys = KeySelector::new(&arguments.name, arguments.prefix);
     let limit = arguments.limit.map_or(usize::MAX, NonZeroUsize::get);
-    let mut found = match changes::find(&connection, &keys, since.saturating_add(1), limit).await? {
-        Some(found) => found,
-        None => watch_history::find(&connection, &keys).await?,
+
+    let mut output = ChangeList::new(arguments.write_out);
+    let mut count = 0;
+    let mut print = |change: &PastChange| {
+        let Some(pair) = changes::pair(change).filter(|pair| pair.mod_revision > since) else {
+            return Ok(());
+        };
+        count += 1;
+        if count > limit {
+            return Ok(());
+        }
+        output.item(
+            || format_line(change, pair, arguments.prefix),
+            || json_object(change, pair),
+        )
     };
-    let is_wanted = |change: &_| changes::pair(change).is_some_and(|it| it.mod_revision > since);
-    found.changes.retain(is_wanted);
-    found.keep_newest(limit);
-    let may_be_prefix = found.changes.is_empty() || arguments.name.as_bytes().ends_with(b"/");
+    let bounds = match changes::visit_newest_first(&connection, &keys, since.saturating_add(1), &mut print).await? {
+        Some(bounds) => bounds,
+        None => {
+            let (changes, bounds) = watch_history::find(&connection, &keys).await?;
+            changes.iter().rev().try_for_each(print)?;
+            bounds
+        }
+    };
+
+    let may_be_prefix = count == 0 || arguments.name.as_bytes().ends_with(b"/");
     if !arguments.prefix && may_be_prefix && is_prefix(&connection, &arguments.name).await {
         let key = display::key(arguments.name.as_bytes());
         print_error(&format!("note: other keys begin with {key}; add --prefix to see them"));
     }
-    Ok((found, since))
+    let left_out = count.saturating_sub(limit);
+    let totals = JsonObject::default()
+        .always("left_out", left_out)
+        .always("oldest_revision", bounds.compacted.max(1))
+        .always("revision", bounds.newest);
+    output.finish(&footer(count, left_out, bounds.compacted, since), &totals)
 }
 
 /// Whether `key` is a prefix of other current or past keys; false if the user may not read those keys.
@@ -97,10 +113,7 @@ async fn is_prefix(connection: &Connection, key: &OsStr) -> bool {
 }
 
 /// Formats the last line of the output, which explains why no older changes are listed.
-fn footer(found: &KeyHistory, since: i64) -> String {
-    let KeyHistory {
-        compacted, left_out, ..
-    } = *found;
+fn footer(count: usize, left_out: usize, compacted: i64, since: i64) -> String {
     if left_out > 0 {
         format!("{} not shown\n", pluralize(left_out, "older change"))
     } else if compacted > since {
@@ -108,38 +121,27 @@ fn footer(found: &KeyHistory, since: i64) -> String {
             "versions replaced before revision {compacted} were compacted; with a log archive, see: provision backup history\n"
         )
     } else if since > 0 {
-        let count = pluralize(found.changes.len(), "change");
-        format!("{count} after revision {since}\n")
-    } else if found.changes.is_empty() {
+        format!("{} after revision {since}\n", pluralize(count, "change"))
+    } else if count == 0 {
         "no such key, and nothing was compacted\n".to_owned()
     } else {
         "end of history: nothing was compacted\n".to_owned()
     }
 }
 
-/// Formats the changes one per line, newest first.
-pub(crate) fn format_lines(changes: &[PastChange], show_keys: bool) -> String {
-    let mut text = String::new();
-    for change in changes.iter().rev() {
-        let Some(pair) = changes::pair(change) else {
-            continue;
-        };
-        let key = if show_keys {
-            format!("  {}", display::key(&pair.key))
-        } else {
-            String::new()
-        };
-        let what = if is_deletion(change) {
-            "deleted".to_owned()
-        } else {
-            format!("version {}  {}", pair.version, display::value(&pair.value))
-        };
-        let revision = pair.mod_revision;
-        let about = changes::format_time_and_author(change, "  ");
-        // Writing to a String cannot fail.
-        let _ = writeln!(text, "revision {revision}{about}{key}  {what}");
-    }
-    text
+pub(crate) fn format_line(change: &PastChange, pair: &KeyValue, show_key: bool) -> String {
+    let key = if show_key {
+        format!("  {}", display::key(&pair.key))
+    } else {
+        String::new()
+    };
+    let what = if is_deletion(change) {
+        "deleted".to_owned()
+    } else {
+        format!("version {}  {}", pair.version, display::value(&pair.value))
+    };
+    let origin = ChangeOrigin::of(change).format("  ");
+    format!("revision {}{origin}{key}  {what}", pair.mod_revision)
 }
 
 fn is_deletion(change: &PastChange) -> bool {
@@ -147,30 +149,17 @@ fn is_deletion(change: &PastChange) -> bool {
     event.is_some_and(|event| event.r#type() == EventType::Delete)
 }
 
-fn format_json(found: &KeyHistory) -> String {
-    let output = JsonObject::default()
-        .always("changes", json_array(json_objects(&found.changes)))
-        .always("left_out", found.left_out)
-        .always("oldest_revision", found.compacted.max(1))
-        .always("revision", found.newest);
-    format!("{output}\n")
-}
-
-/// The changes as JSON objects, the newest first.
-pub(crate) fn json_objects(changes: &[PastChange]) -> impl Iterator<Item = serde_json::Value> {
-    changes.iter().rev().filter_map(|change| {
-        let pair = changes::pair(change)?;
-        Some(json!({
-            "key": BASE64_STANDARD.encode(&pair.key),
-            "value": BASE64_STANDARD.encode(&pair.value),
-            "revision": pair.mod_revision,
-            "create_revision": pair.create_revision,
-            "version": pair.version,
-            "lease": pair.lease,
-            "deleted": is_deletion(change),
-            "time": (change.second > 0).then(|| time_format::format_utc(change.second)),
-            "time_is_upper_bound": change.is_upper_bound,
-            "user": (!change.user.is_empty()).then_some(&change.user),
-        }))
-    })
+pub(crate) fn json_object(change: &PastChange, pair: &KeyValue) -> JsonObject {
+    let origin = ChangeOrigin::of(change);
+    JsonObject::default()
+        .always("create_revision", pair.create_revision)
+        .always("deleted", is_deletion(change))
+        .base64("key", &pair.key)
+        .always("lease", pair.lease)
+        .always("revision", pair.mod_revision)
+        .always("time", origin.json_time())
+        .always("time_is_upper_bound", change.is_upper_bound)
+        .always("user", origin.json_user())
+        .base64("value", &pair.value)
+        .always("version", pair.version)
 }

@@ -13,8 +13,8 @@ use proto::mvccpb::event::EventType;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-use super::changes::KeyHistory;
-use super::{KeySelector, read};
+use super::changes::HistoryBounds;
+use super::{KeySelector, pages};
 use crate::CommandError;
 use crate::client::Connection;
 
@@ -36,11 +36,14 @@ enum WatchOutcome {
     TimedOut,
 }
 
-/// Fetches the changes since the last compaction, and the versions that were current at that compaction.
-pub(super) async fn find(connection: &Connection, keys: &KeySelector) -> Result<KeyHistory, CommandError> {
+/// Fetches the changes since the last compaction, and the versions that were current at that compaction. The oldest
+/// comes first.
+pub(super) async fn find(
+    connection: &Connection,
+    keys: &KeySelector,
+) -> Result<(Vec<PastChange>, HistoryBounds), CommandError> {
     let refused = |status| connection.call_error("read the key", &status);
-    let first = KeySelector::single(&keys.key);
-    let (_, newest) = read(connection, &first, 0).await.map_err(refused)?;
+    let (_, newest) = pages::get(connection, &keys.key, 0).await.map_err(refused)?;
     let endpoint = &connection.endpoint;
     let mut compacted = 0;
     let events = loop {
@@ -60,7 +63,8 @@ pub(super) async fn find(connection: &Connection, keys: &KeySelector) -> Result<
     };
     let mut kept = Vec::new();
     if compacted > 0 {
-        (kept, _) = read(connection, keys, compacted).await.map_err(refused)?;
+        let read = pages::for_each(connection, keys, compacted, |pair| kept.push(pair));
+        read.await.map_err(refused)?;
         kept.retain(|pair| pair.mod_revision < compacted);
         kept.sort_by_key(|pair| pair.mod_revision);
     }
@@ -76,12 +80,7 @@ pub(super) async fn find(connection: &Connection, keys: &KeySelector) -> Result<
             event: Some(event),
             ..PastChange::default()
         });
-    Ok(KeyHistory {
-        changes: changes.collect(),
-        compacted,
-        newest,
-        left_out: 0,
-    })
+    Ok((changes.collect(), HistoryBounds { compacted, newest }))
 }
 
 /// The events of `keys` from one revision to another.

@@ -80,15 +80,34 @@ impl JsonObject {
         self.list(name, texts.iter().map(|text| serde_json::Value::from(text.as_str())))
     }
 
-    pub(crate) fn bytes(mut self, name: &str, bytes: &[u8]) -> JsonObject {
-        if !bytes.is_empty() {
-            // Base64 needs no escapes.
-            let text = self.begin_field(name);
-            text.push('"');
-            BASE64_STANDARD.encode_string(bytes, text);
-            text.push('"');
+    pub(crate) fn bytes(self, name: &str, bytes: &[u8]) -> JsonObject {
+        if bytes.is_empty() {
+            self
+        } else {
+            self.base64(name, bytes)
         }
+    }
+
+    /// Like [`JsonObject::bytes`], but an empty value is not omitted.
+    pub(crate) fn base64(mut self, name: &str, bytes: &[u8]) -> JsonObject {
+        // Base64 needs no escapes.
+        let text = self.begin_field(name);
+        text.push('"');
+        BASE64_STANDARD.encode_string(bytes, text);
+        text.push('"');
         self
+    }
+
+    /// Adds a field that is `null` without a value.
+    pub(crate) fn nullable(self, name: &str, json: Option<impl Display>) -> JsonObject {
+        match json {
+            Some(json) => self.always(name, json),
+            None => self.always(name, "null"),
+        }
+    }
+
+    pub(crate) fn fields(&self) -> &str {
+        &self.fields
     }
 }
 

@@ -7,14 +7,15 @@ use holdfast_server::for_tools::wire;
 use member::AppliedChanges;
 use mvcc::KeyRange;
 use proto::holdfastpb::PastChange;
-use serde_json::json;
 use storage::disk::Disk;
 use storage::disk::real::RealDisk;
 
 use super::log::{Replay, ReplaySources, ScratchDatabase};
-use crate::keys::{KeySelector, history};
+use crate::keys::change_list::ChangeList;
+use crate::keys::{KeySelector, changes, history};
+use crate::kv::output::JsonObject;
 use crate::output_format::{TextOrJson, pluralize};
-use crate::{CommandError, time_format};
+use crate::{ToolExit, time_format};
 
 /// Show the changes of a key since a backup, newest first, including those that were compacted later.
 #[derive(clap::Args)]
@@ -38,7 +39,7 @@ pub(super) struct Arguments {
     write_out: TextOrJson,
 }
 
-pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
+pub(super) fn run(arguments: &Arguments) -> Result<(), ToolExit> {
     let parse = |flag, time: &Option<String>, default| match time {
         Some(time) => time_format::parse(flag, time),
         None => Ok(default),
@@ -57,19 +58,23 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     let (mut replay, archive) = Replay::open(&disk, &arguments.sources, &scratch)?;
     let cut = archive.end_at(until.cast_unsigned());
     replay.run(&archive, cut.or_else(|_| archive.end())?, collect_changes)?;
-    Ok(match arguments.write_out {
-        TextOrJson::Simple => {
-            let last = replay.second.map(time_format::format_utc);
-            let end = last.map_or_else(String::new, |last| format!(", up to {last}"));
-            let lines = history::format_lines(&found, arguments.prefix);
-            let count = pluralize(found.len(), "change");
-            format!("{lines}{count} in the log after the backup{end}\n")
-        }
-        TextOrJson::Json => {
-            let output = json!({ "last": replay.second, "changes": Vec::from_iter(history::json_objects(&found)) });
-            format!("{output}\n")
-        }
-    })
+
+    let mut output = ChangeList::new(arguments.write_out);
+    for (change, pair) in found
+        .iter()
+        .rev()
+        .filter_map(|change| Some((change, changes::pair(change)?)))
+    {
+        let line = || history::format_line(change, pair, arguments.prefix);
+        output.item(line, || history::json_object(change, pair))?;
+    }
+    let last = replay.second.map(time_format::format_utc);
+    let end = last.map_or_else(String::new, |last| format!(", up to {last}"));
+    let summary = format!(
+        "{} in the log after the backup{end}\n",
+        pluralize(found.len(), "change")
+    );
+    output.finish(&summary, &JsonObject::default().nullable("last", replay.second))
 }
 
 /// The changes that one entry made to the selected keys.

@@ -55,7 +55,7 @@ pub(super) fn run(arguments: Arguments) -> Result<String, ToolExit> {
         SnapshotCommand::Replay(arguments) => replay::run(&arguments)?,
         SnapshotCommand::Export(arguments) => export::run(&arguments)?,
         SnapshotCommand::Verify(arguments) => verify::run(&arguments)?,
-        SnapshotCommand::History(arguments) => history::run(&arguments)?,
+        SnapshotCommand::History(arguments) => history::run(&arguments).map(|()| String::new())?,
     })
 }
 

@@ -1,11 +1,13 @@
 //! Reads the current keys of a backup.
 
 use std::any::Any;
+use std::num::NonZeroUsize;
 use std::path::Path;
 
 use holdfast_server::for_tools::wire;
-use mvcc::{KeyRange, RangeQuery, View};
-use proto::mvccpb::KeyValue;
+use mvcc::{RangeQuery, View};
+use proto::etcdserverpb::{RangeRequest, RangeResponse};
+use state_machine::key_range;
 use storage::disk::real::RealDisk;
 use storage::open_read_only;
 
@@ -40,11 +42,18 @@ impl SnapshotKeys {
         self.view.revision().0
     }
 
-    pub(crate) fn read(&self, keys: KeyRange) -> Result<Vec<KeyValue>, CommandError> {
-        let range = self
-            .view
-            .range(&RangeQuery::new(keys))
-            .map_err(|error| CommandError::data(format!("{error}; {ADVICE}")))?;
-        Ok(range.pairs.iter().map(wire::key_value).collect())
+    /// Answers a request for a page of keys.
+    pub(crate) fn page(&self, request: RangeRequest) -> Result<RangeResponse, CommandError> {
+        let query = RangeQuery {
+            limit: usize::try_from(request.limit).ok().and_then(NonZeroUsize::new),
+            ..RangeQuery::new(key_range(request.key, request.range_end))
+        };
+        let range = self.view.range(&query);
+        let range = range.map_err(|error| CommandError::data(format!("{error}; {ADVICE}")))?;
+        Ok(RangeResponse {
+            kvs: range.pairs.iter().map(wire::key_value).collect(),
+            more: range.more,
+            ..RangeResponse::default()
+        })
     }
 }

@@ -17,7 +17,7 @@ use super::plan::{Plan, State, Step};
 use super::session::Session;
 use crate::CommandError;
 use crate::client::Connection;
-use crate::keys::{self, KeySelector, display};
+use crate::keys::{display, pages};
 
 /// Maximum keys and bytes per transaction, chosen to stay below etcd's default limits. Batches are also kept small
 /// because an undo needs room for one extra batch in the database quota.
@@ -135,9 +135,9 @@ async fn put_large(session: &mut Session<'_>, step: &Step) -> Result<State, Comm
         return Ok(State::TooLarge);
     };
     let written = session.call(async |connection| {
-        let (current, _) = keys::read(connection, &KeySelector::single(&step.key), 0).await?;
-        if !step.is_unchanged(current.first()) {
-            return Ok(Err(step.state_after_write(current.first())));
+        let (current, _) = pages::get(connection, &step.key, 0).await?;
+        if !step.is_unchanged(current.as_ref()) {
+            return Ok(Err(step.state_after_write(current.as_ref())));
         }
         put(connection, desired).await.map(Ok)
     });
@@ -178,9 +178,10 @@ async fn put(connection: &Connection, pair: &KeyValue) -> Result<i64, Status> {
 }
 
 async fn get(session: &mut Session<'_>, key: &[u8], revision: i64) -> Result<Option<KeyValue>, CommandError> {
-    let read = session.read(&KeySelector::single(key), revision).await;
-    let (mut pairs, _) = read.map_err(|status| session.call_failure("read a key", &status))?;
-    Ok(pairs.pop())
+    let read = session
+        .call(async |connection| pages::get(connection, key, revision).await)
+        .await;
+    Ok(read.map_err(|status| session.call_failure("read a key", &status))?.0)
 }
 
 fn put_request(pair: &KeyValue) -> PutRequest {

@@ -16,11 +16,11 @@ use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 
 use holdfast_server::console::{print, print_error};
-use proto::etcdserverpb::LeaseTimeToLiveRequest;
 use proto::etcdserverpb::lease_client::LeaseClient;
-use proto::mvccpb::KeyValue;
+use proto::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest, RangeResponse};
 
 use super::client::block_on;
+use super::keys::pages::{self, KeyVersions, PagedRange};
 use super::keys::{self, KeySelector, changes, display};
 use super::output_format::{TextOrJson, pluralize};
 use super::snapshot::SnapshotKeys;
@@ -58,14 +58,13 @@ impl Target {
         })
     }
 
-    async fn read(&self, session: &mut Session<'_>, keys: &KeySelector) -> Result<Vec<KeyValue>, CommandError> {
+    async fn page(&self, session: &mut Session<'_>, request: RangeRequest) -> Result<RangeResponse, CommandError> {
         if let Some(snapshot) = &self.snapshot {
-            return snapshot.read(keys.range());
+            return snapshot.page(request);
         }
-        let read = session.read(keys, self.revision).await;
+        let page = session.page(request).await;
         let advice = "with a log archive, use `provision backup undo`; with a backup, use --from-snapshot";
-        read.map(|(pairs, _)| pairs)
-            .map_err(|status| keys::past_read_error(&session.connection, self.revision, &status, advice))
+        page.map_err(|status| keys::past_read_error(&session.connection, self.revision, &status, advice))
     }
 }
 
@@ -125,14 +124,8 @@ async fn make_plan(session: &mut Session<'_>, arguments: &Arguments, target: &Ta
             target.revision
         )));
     }
-    let desired = target.read(session, &keys).await?;
-    let (observed, revision) = session.read(&keys, pinned).await.map_err(|status| {
-        let advice = "later writes can no longer be told apart, so a plan without --plan-revision reverts them too; \
-                      use --exclude for the keys to keep";
-        keys::past_read_error(&session.connection, pinned, &status, advice)
-    })?;
-    let is_unknown = desired.is_empty() && observed.is_empty();
-    let mut plan = Plan::new(desired, observed, revision, arguments);
+    let (mut plan, has_keys) = compare(session, arguments, target, &keys, pinned).await?;
+    let revision = plan.revision;
     if plan.steps.is_empty() && !arguments.prefix {
         let below = count_under_prefix(session, arguments, target, revision).await;
         let text = format!(
@@ -142,7 +135,7 @@ async fn make_plan(session: &mut Session<'_>, arguments: &Arguments, target: &Ta
         );
         match below {
             0 => {}
-            _ if is_unknown => return Err(CommandError::usage(text)),
+            _ if !has_keys => return Err(CommandError::usage(text)),
             _ => print_error(&format!("note: {text}")),
         }
     }
@@ -164,11 +157,40 @@ async fn make_plan(session: &mut Session<'_>, arguments: &Arguments, target: &Ta
 /// The number of keys that --prefix would add to the plan; 0 if the user may not read them.
 async fn count_under_prefix(session: &mut Session<'_>, arguments: &Arguments, target: &Target, revision: i64) -> usize {
     let keys = KeySelector::new(&arguments.name, true);
-    let desired = target.read(session, &keys).await;
-    match (desired, session.read(&keys, revision).await) {
-        (Ok(desired), Ok((observed, _))) => Plan::new(desired, observed, revision, arguments).steps.len(),
-        _ => 0,
+    let compared = compare(session, arguments, target, &keys, revision).await;
+    compared.map_or(0, |(plan, _)| plan.steps.len())
+}
+
+/// Plans the steps from the keys at `revision` (0 for the newest) to the target. Also returns whether either has a key.
+async fn compare(
+    session: &mut Session<'_>,
+    arguments: &Arguments,
+    target: &Target,
+    keys: &KeySelector,
+    revision: i64,
+) -> Result<(Plan, bool), CommandError> {
+    let observe = async |session: &mut Session<'_>, request: RangeRequest| {
+        let advice = "later writes can no longer be told apart, so a plan without --plan-revision reverts them too; \
+                      use --exclude for the keys to keep";
+        let page = session.page(request).await;
+        page.map_err(|status| keys::past_read_error(&session.connection, revision, &status, advice))
+    };
+    let mut desired = PagedRange::open(keys, target.revision, async |request| {
+        target.page(session, request).await
+    })
+    .await?;
+    let mut observed = PagedRange::open(keys, revision, async |request| observe(session, request).await).await?;
+
+    let (mut plan, mut has_keys) = (Plan::new(observed.revision()), false);
+    while let Some(versions) = KeyVersions::take(&mut desired, &mut observed) {
+        has_keys = true;
+        plan.add(&versions, arguments);
+        desired
+            .refill(async |request| target.page(session, request).await)
+            .await?;
+        observed.refill(async |request| observe(session, request).await).await?;
     }
+    Ok((plan, has_keys))
 }
 
 async fn is_lease_alive(session: &mut Session<'_>, id: i64) -> Result<bool, CommandError> {
@@ -186,7 +208,12 @@ async fn is_lease_alive(session: &mut Session<'_>, id: i64) -> Result<bool, Comm
 /// Finds the keys that were written after the plan revision.
 async fn recheck(session: &mut Session<'_>, arguments: &Arguments, plan: &mut Plan) -> Result<(), CommandError> {
     let keys = arguments.keys();
-    let read = session.read(&keys, 0).await;
+    let read = session.call(async |connection| {
+        let mut current = Vec::new();
+        let revision = pages::for_each(connection, &keys, 0, |pair| current.extend(plan.needed_part(pair))).await?;
+        Ok((current, revision))
+    });
+    let read = read.await;
     let (current, revision) = read.map_err(|status| session.call_failure("read the keys", &status))?;
     // A key that was created and deleted again is missing from the current keys, so consult the history too.
     let written: HashSet<_> = changes::last_changes_in(&session.connection, &keys, plan.revision + 1..=revision)

@@ -3,11 +3,11 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use bytes::Bytes;
-use proto::holdfastpb::PastChange;
 use proto::mvccpb::KeyValue;
 
 use super::arguments::Arguments;
-use crate::keys::join_by_key;
+use crate::keys::changes::ChangeOrigin;
+use crate::keys::pages::{KeyVersions, detached, is_same};
 
 pub(super) struct Plan {
     /// The revision at which the keys were compared with the target.
@@ -19,7 +19,7 @@ pub(super) struct Plan {
     /// Keys that needed no step, but were written after the plan revision.
     pub(super) written_later: BTreeSet<Bytes>,
     /// The last change of each key up to the plan revision, if the server knows it.
-    pub(super) last_changes: HashMap<Bytes, PastChange>,
+    pub(super) last_changes: HashMap<Bytes, ChangeOrigin>,
 }
 
 /// A key that differs from the target.
@@ -74,41 +74,50 @@ impl Step {
     }
 }
 
-fn is_same(one: Option<&KeyValue>, other: Option<&KeyValue>) -> bool {
-    one.map(|pair| (&pair.value, pair.lease)) == other.map(|pair| (&pair.value, pair.lease))
-}
-
 impl Plan {
-    /// Computes the steps from the keys `observed` at `revision` to the `desired` ones.
-    pub(super) fn new(desired: Vec<KeyValue>, observed: Vec<KeyValue>, revision: i64, arguments: &Arguments) -> Plan {
-        let (mut steps, mut excluded) = (Vec::new(), 0);
-        for (key, (desired, seen)) in join_by_key(desired, observed) {
-            if is_same(desired.as_ref(), seen.as_ref()) {
-                continue;
-            }
-            if arguments.excludes(&key) || (arguments.only_deleted && seen.is_some()) {
-                excluded += 1;
-                continue;
-            }
-            let is_leased = desired.iter().chain(&seen).any(|pair| pair.lease != 0);
-            steps.push(Step {
-                key,
-                observed_revision: seen.map_or(0, |pair| pair.mod_revision),
-                desired,
-                state: if is_leased && !arguments.include_leased {
-                    State::Leased
-                } else {
-                    State::Pending
-                },
-            });
-        }
+    pub(super) fn new(revision: i64) -> Plan {
         Plan {
             revision,
-            steps,
-            excluded,
+            steps: Vec::new(),
+            excluded: 0,
             written_later: BTreeSet::new(),
             last_changes: HashMap::new(),
         }
+    }
+
+    /// Adds the step from a key's state at the plan revision to that in the target. Keys must come in order.
+    pub(super) fn add(&mut self, versions: &KeyVersions, arguments: &Arguments) {
+        if versions.is_same() {
+            return;
+        }
+        let (desired, seen) = (versions.then.as_ref(), versions.now.as_ref());
+        if arguments.excludes(&versions.key) || (arguments.only_deleted && seen.is_some()) {
+            self.excluded += 1;
+            return;
+        }
+        let is_leased = desired.into_iter().chain(seen).any(|pair| pair.lease != 0);
+        self.steps.push(Step {
+            key: Bytes::copy_from_slice(&versions.key),
+            observed_revision: seen.map_or(0, |pair| pair.mod_revision),
+            desired: desired.map(detached),
+            state: if is_leased && !arguments.include_leased {
+                State::Leased
+            } else {
+                State::Pending
+            },
+        });
+    }
+
+    /// The part of a current pair that [`Plan::recheck`] needs, if any.
+    pub(super) fn needed_part(&self, current: KeyValue) -> Option<KeyValue> {
+        let has_step = self.steps.binary_search_by(|step| step.key.cmp(&current.key)).is_ok();
+        let is_later = current.mod_revision > self.revision;
+        let value = if has_step && is_later {
+            current.value
+        } else {
+            Bytes::new()
+        };
+        (has_step || is_later).then(|| detached(&KeyValue { value, ..current }))
     }
 
     pub(super) fn pending(&self) -> impl Iterator<Item = &Step> {

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::Target;
 use super::arguments::Arguments;
 use super::plan::{Plan, State, Step};
-use crate::keys::{changes, display};
+use crate::keys::display;
 use crate::output_format::pluralize;
 use crate::{CommandError, time_format};
 
@@ -167,7 +167,7 @@ fn line(plan: &Plan, step: &Step) -> String {
         let _ = write!(text, "  (lease {:x})", step.lease());
     }
     let last = plan.last_changes.get(&step.key);
-    let about = last.map(|change| changes::format_time_and_author(change, " "));
+    let about = last.map(|change| change.format(" "));
     if let Some(about) = about.filter(|about| !about.is_empty()) {
         let verb = if step.observed_revision == 0 {
             "deleted"

@@ -4,12 +4,12 @@ use std::error::Error as _;
 use std::time::Duration;
 
 use holdfast_server::for_tools::clock;
-use proto::mvccpb::KeyValue;
+use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use tonic::{Code, Status};
 
 use crate::CommandError;
 use crate::client::{ClientArguments, Connection};
-use crate::keys::{self, KeySelector};
+use crate::keys::pages::fetch_page;
 
 /// How long a call is retried: enough for several elections.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -76,9 +76,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Reads all key-value pairs at a revision (0 for the newest). Also returns the revision that was read.
-    pub(super) async fn read(&mut self, keys: &KeySelector, revision: i64) -> Result<(Vec<KeyValue>, i64), Status> {
-        self.call(async |connection| keys::read(connection, keys, revision).await)
+    pub(super) async fn page(&mut self, request: RangeRequest) -> Result<RangeResponse, Status> {
+        self.call(async |connection| fetch_page(connection, request.clone()).await)
             .await
     }
 
