@@ -385,3 +385,26 @@ async fn lease_metrics_count_operations(product: Product) {
     }
 }
 test_both_products!(lease_metrics_count_operations);
+
+/// Such a list comes from the key index and the leases in memory, and reads only the records of replaced values.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn list_of_keys_has_the_leases_of_its_revision() {
+    let member = PRODUCTION.start(Product::Holdfast).await;
+    let client = member.client();
+    client.grant_lease(7, 600).await.expect("a lease");
+    let mut revisions = Vec::new();
+    for (key, lease) in [("k/a", 7), ("k/b", 0), ("k/c", 7), ("k/a", 0), ("k/b", 7)] {
+        let put = client.put_with_lease(key, "value", lease).await.expect("a put");
+        revisions.push(put.header.expect("a header").revision);
+    }
+    for revision in revisions {
+        let list = async |keys_only| {
+            let mut request = holdfast_tests::requests::range("k/", "k0");
+            (request.revision, request.keys_only) = (revision, keys_only);
+            client.range(request).await.expect("a list").kvs
+        };
+        let mut expected = list(false).await;
+        expected.iter_mut().for_each(|pair| pair.value.clear());
+        assert_eq!(list(true).await, expected);
+    }
+}

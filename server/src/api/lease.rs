@@ -222,7 +222,7 @@ impl LocalMember {
             let prefixes = lease.key_count() * KEY_PREFIX_BYTES_MAX;
             let bytes = FIXED_FIELDS_BYTES_MAX + prefixes + lease.key_bytes();
             if let Some(permit) = self.try_reserve_memory(permit, bytes)? {
-                let list = move || lease.keys().cloned().collect();
+                let list = move || lease.copy_keys();
                 let keys = self.build_response(&permit, list).await?;
                 return Ok((keys, permit));
             }

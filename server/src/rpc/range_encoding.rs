@@ -200,7 +200,9 @@ mod tests {
 
             let (view, mut buffer) = (store.view(), Vec::new());
             let list = BorrowedRange {
-                list: view.records(&query, &mut buffer).expect("readable"),
+                list: view
+                    .records(&query, |key| view.get(key, None).expect("readable")?.lease, &mut buffer)
+                    .expect("readable"),
                 header: found.header,
             };
             assert_eq!(list.encoded_len(), length);

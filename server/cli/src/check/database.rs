@@ -285,16 +285,16 @@ impl HistoryChecker {
     }
 
     fn read(&mut self, location: &BucketLocation<'_>) -> Result<(), CommandError> {
-        for pair in location.bucket.range(&[])? {
+        for pair in location.bucket.borrowed_range(&[])? {
             let (key, record) = pair?;
-            let Some(at) = RecordKey::decode(&key) else {
+            let Some(at) = RecordKey::decode(key) else {
                 let shown = format!("key {}", key.escape_ascii());
-                return Err(location.damaged(&key, &shown, "it is not a revision"));
+                return Err(location.damaged(key, &shown, "it is not a revision"));
             };
             self.reached = at.position;
-            self.check_next(at, record).map_err(|error| {
+            self.check_next(at, record.to_shared()).map_err(|error| {
                 let shown = format!("revision {}{}", at.position, error.key);
-                location.damaged(&key, &shown, &error.what)
+                location.damaged(key, &shown, &error.what)
             })?;
         }
         Ok(())

@@ -25,7 +25,7 @@ use crate::hash::{Digest, HASHES_MAX, KeyHash};
 use crate::history::{KeyChange, record_survives};
 use crate::key_index::Direction;
 use crate::range::KeyRange;
-use crate::record::KeyValue;
+use crate::record::RecordFields;
 use crate::revision::{ChangePosition, RECORD_KEY_BYTES, RecordKey, Revision, encode_mark};
 use crate::state::{KEY_BUCKET, StoreState, decode_record_key};
 use crate::store::Store;
@@ -372,12 +372,13 @@ impl CompactionStep {
         let (mut bytes, mut kept_bytes) = (0, 0);
         let (start, _) = RecordKey::live(from).encode();
         let records = match &state.records {
-            Some(records) => Some(records.range(&start[..RECORD_KEY_BYTES])?),
+            Some(records) => Some(records.borrowed_range(&start[..RECORD_KEY_BYTES])?),
             None => None,
         };
+        let mut later_live = &live[live.partition_point(|position| *position < from)..];
         for (number, entry) in records.into_iter().flatten().enumerate() {
             let (stored_key, record) = entry?;
-            let key = decode_record_key(&stored_key)?;
+            let (key, record) = (decode_record_key(stored_key)?, record.bytes());
             let position = key.position;
             if position.revision > at {
                 break;
@@ -387,22 +388,28 @@ impl CompactionStep {
                 break;
             }
             bytes += record.len();
-            let pair =
-                KeyValue::decode(record.clone()).map_err(|source| MvccError::InvalidRecord { position, source })?;
-            let last = state.index.last_change(pair.key(), at);
-            let survives = record_survives(KeyChange::new(position, key.tombstone), last, at);
+            let user_key =
+                RecordFields::check(record).map_err(|source| MvccError::InvalidRecord { position, source })?;
+            while later_live.first().is_some_and(|live| *live < position) {
+                later_live = &later_live[1..];
+            }
+
+            // Most records are obsolete, and need no lookup. The live ones lack the keyless record of a revision bump.
+            let is_live = later_live.first() == Some(&position);
+            let last = (is_live || user_key.is_empty()).then(|| state.index.last_change(user_key, at));
+            let survives = record_survives(KeyChange::new(position, key.tombstone), last.flatten(), at);
             if let Some(digest) = &mut digest {
-                digest.add(key, &record, |any_survives| Ok(survives || !any_survives))?;
+                digest.add(key, record, |any_survives| Ok(survives || !any_survives))?;
             }
             if survives {
                 kept_bytes += record.len() as u64;
             } else {
                 // The index does not know a changed key, so its record would look obsolete.
-                if live.binary_search(&position).is_ok() {
+                if is_live {
                     return Err(MvccError::ChangedKey { position });
                 }
                 // Copy the key, so that the deletion does not keep the old state of the file alive.
-                deletions.push(Bytes::copy_from_slice(&stored_key));
+                deletions.push(Bytes::copy_from_slice(stored_key));
             }
         }
 

@@ -3,7 +3,7 @@
 
 use crate::error::{MvccError, ReadError};
 use crate::history::{KeyChange, record_survives};
-use crate::record::KeyValue;
+use crate::record::RecordFields;
 use crate::revision::{ChangePosition, RecordKey, Revision};
 use crate::state::{KEY_BUCKET, StoreState};
 
@@ -35,13 +35,13 @@ pub(crate) fn hash(state: &StoreState, requested: Option<Revision>) -> Result<Ke
         if key.position.revision > revision {
             break;
         }
-        digest.add(key, &record, |any_survives| {
+        digest.add(key, record.bytes(), |any_survives| {
             let change = KeyChange::new(key.position, key.tombstone);
-            let pair = KeyValue::decode(record.clone()).map_err(|source| MvccError::InvalidRecord {
+            let fields = RecordFields::decode(record.bytes()).map_err(|source| MvccError::InvalidRecord {
                 position: key.position,
                 source,
             })?;
-            let survives_at = |at| record_survives(change, state.index.last_change(pair.key(), at), at);
+            let survives_at = |at| record_survives(change, state.index.last_change(fields.key, at), at);
             match (any_survives, state.compacted) {
                 // Exclude records that the last compaction deletes, even if it has not deleted them yet.
                 (false, Some(compacted)) => Ok(survives_at(compacted)),

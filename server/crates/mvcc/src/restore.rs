@@ -5,7 +5,6 @@
 //! sorted by key, and each chunk is merged with the index in a single pass. Chunks grow with the index, so that the
 //! number of passes stays small.
 
-use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::panic::resume_unwind;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -32,6 +31,10 @@ const CHUNK_RECORDS_MAX: u64 = 1 << 20;
 
 /// A chunk is complete once it has this many bytes of keys, so that the offsets of its keys fit in 32 bits.
 const CHUNK_KEY_BYTES: usize = 256 << 20;
+
+/// Smaller groups of keys are sorted by comparison, and so are those that remain after this many passes.
+const RADIX_GROUP_MIN: usize = 8;
+const RADIX_PASSES_MAX: u32 = 4;
 
 /// The state restored from the records of a file.
 #[derive(Default)]
@@ -229,38 +232,37 @@ impl Chunk {
     }
 
     fn sort(self) -> SortedChunk {
-        let shared = self.shared_prefix();
-        let mut order: Vec<(u64, u32)> = (0..)
-            .zip(&self.records)
-            .map(|(slot, entry)| (key_prefix(&self.key(entry)[shared..]), slot))
-            .collect();
-        // Keys with equal 8-byte prefixes may still differ in later bytes or in trailing zeros, so compare them in
-        // full. The records of one key are already sorted by position.
-        order.sort_unstable_by(|left, right| {
-            left.0.cmp(&right.0).then_with(|| {
-                let key = |slot: u32| self.key(&self.records[slot as usize]);
-                let keys: Ordering = key(left.1).cmp(key(right.1));
-                keys.then(left.1.cmp(&right.1))
-            })
-        });
+        let mut order: Vec<(u64, u32)> = (0..).zip(&self.records).map(|(slot, _)| (0, slot)).collect();
+        self.sort_group(&mut order, RADIX_PASSES_MAX);
         let slots = order.into_iter().map(|(_, slot)| slot).collect();
         SortedChunk { chunk: self, slots }
     }
 
-    /// Length of the common prefix of all keys.
-    fn shared_prefix(&self) -> usize {
-        let Some(first) = self.records.first() else {
-            return 0;
-        };
-        let first = self.key(first);
-        self.records.iter().fold(first.len(), |shared, entry| {
-            let key = self.key(entry);
-            if key.starts_with(&first[..shared]) {
+    /// An MSD radix sort of slots, with digits of 8 bytes. A comparison of whole keys would miss the CPU's caches. The
+    /// slots ascend with the positions, so they order the records of one key.
+    fn sort_group(&self, group: &mut [(u64, u32)], passes: u32) {
+        let key = |slot: u32| self.key(&self.records[slot as usize]);
+        if passes == 0 || group.len() <= RADIX_GROUP_MIN {
+            return group.sort_unstable_by_key(|(_, slot)| (key(*slot), *slot));
+        }
+
+        let first = key(group[0].1);
+        let shared = group.iter().fold(first.len(), |shared, (_, slot)| {
+            if key(*slot).starts_with(&first[..shared]) {
                 shared
             } else {
-                shared_length(key, first)
+                shared_length(key(*slot), first)
             }
-        })
+        });
+        for (digit, slot) in &mut *group {
+            *digit = key_prefix(&key(*slot)[shared..]);
+        }
+        group.sort_unstable();
+
+        // Keys with equal digits may still differ in later bytes, or in trailing zeros.
+        for equal in group.chunk_by_mut(|left, right| left.0 == right.0) {
+            self.sort_group(equal, passes - 1);
+        }
     }
 }
 
@@ -295,5 +297,31 @@ pub(crate) fn read_mark(meta: Option<&Bucket>, name: &'static str) -> Result<Opt
             entry: name.to_owned(),
             what: "does not hold a revision",
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        /// Keys consist of few long parts and of zeros, so that many share several digits.
+        #[test]
+        fn chunk_is_sorted_by_key_and_then_by_position(
+            keys in prop::collection::vec(prop::collection::vec(0..4_usize, 0..8), 0..400),
+        ) {
+            let parts: [&[u8]; 4] = [b"/registry/", b"/registrz/", b"\0", b"a"];
+            let keys = Vec::from_iter(keys.iter().map(|key| key.iter().flat_map(|part| parts[*part]).copied().collect::<Vec<u8>>()));
+            let mut chunk = Chunk::after(0, 0);
+            for (revision, key) in (1..).zip(&keys) {
+                let at = RecordKey::live(ChangePosition::first(Revision(revision)));
+                chunk.push(at, &RecordFields { key, ..RecordFields::default() });
+            }
+            let mut expected = Vec::from_iter((0..).take(keys.len()));
+            expected.sort_by_key(|slot: &u32| &keys[*slot as usize]);
+            prop_assert_eq!(chunk.sort().slots, expected);
+        }
     }
 }

@@ -68,7 +68,7 @@ impl View {
         let (mut hash, mut bytes) = (0, 0);
         for entry in self.state.records_from(ChangePosition::first(first))? {
             let (at, record) = entry?;
-            let position = at.position;
+            let (position, record) = (at.position, record.bytes());
             if position.revision > last {
                 break;
             }
@@ -81,10 +81,10 @@ impl View {
             self.check_sequence(previous, position)?;
             previous = position;
             bytes += RECORD_COST_BYTES + record.len();
-            if self.check_record(at, &record, floor)? {
+            if self.check_record(at, record, floor)? {
                 let (key, length) = at.encode();
                 hash = crc32c::crc32c_append(hash, &key[..length]);
-                hash = crc32c::crc32c_append(hash, &record);
+                hash = crc32c::crc32c_append(hash, record);
             }
         }
         let end = last.min(self.revision());

@@ -15,7 +15,7 @@ use crate::key_index::Direction;
 use crate::located::{LocatedKey, LocatedKeys};
 use crate::range::{KeyRange, RangeContent, RangeOrder, RangeQuery, RangeResult, RecordList, RevisionFilters, SortBy};
 use crate::recent::RecentRecords;
-use crate::record::{KeyValue, RecordFields};
+use crate::record::{KeyValue, LeaseId, RecordFields};
 use crate::revision::{ChangePosition, RECORD_KEY_BYTES, RecordKey, Revision, encode_live};
 use crate::shared_index::SharedIndex;
 use crate::totals::RecordTotal;
@@ -276,16 +276,17 @@ impl StoreState {
         &'s self,
         query: &RangeQuery,
         current: Revision,
+        lease_of: impl Fn(&[u8]) -> Option<LeaseId>,
         buffer: &'s mut Vec<u8>,
     ) -> Result<RecordList<'s>, ReadError> {
         let at = self.resolve_revision(query.revision, current)?;
         let count = self.index.count(&query.keys, at);
         let limit = query.limit.map_or(usize::MAX, |limit| limit.get());
         let limit_keys = limit.min(as_usize(count));
-        let positions = self.positions(&query.keys, at, Direction::Ascending, limit_keys);
         let records = if query.content == RangeContent::KeysOnly {
-            self.records_without_values(&positions, buffer)?
+            self.records_without_values(&query.keys, at, limit_keys, lease_of, buffer)?
         } else {
+            let positions = self.positions(&query.keys, at, Direction::Ascending, limit_keys);
             self.read_each(&positions, |located, record| {
                 let (bytes, position) = (record.bytes(), located.position);
                 let key = RecordFields::check(bytes).map_err(|source| MvccError::InvalidRecord { position, source })?;
@@ -301,24 +302,59 @@ impl StoreState {
         })
     }
 
+    /// Reads only the records of keys that have changed since `at`. The index and `lease_of` know the others.
     fn records_without_values<'b>(
         &self,
-        positions: &LocatedKeys,
+        keys: &KeyRange,
+        at: Revision,
+        limit_keys: usize,
+        lease_of: impl Fn(&[u8]) -> Option<LeaseId>,
         buffer: &'b mut Vec<u8>,
     ) -> Result<Vec<&'b [u8]>, MvccError> {
         let mut encoded = BytesMut::new();
-        let spans = self.read_each(positions, |located, record| {
+        let mut append = |fields: RecordFields<'_>| {
+            encoded.clear();
+            RecordFields { value: b"", ..fields }.encode(&mut encoded);
+            buffer.extend_from_slice(&encoded);
+            buffer.len() - encoded.len()..buffer.len()
+        };
+
+        // The index may have taken wrong numbers from a damaged record.
+        let trusts_index = !self.quarantine.has_records();
+        let (mut spans, mut changed, mut key) = (Vec::with_capacity(limit_keys), LocatedKeys::default(), Vec::new());
+        self.index
+            .walk(keys, at, Direction::Ascending, |parts, position, history| {
+                if spans.len() == limit_keys {
+                    return ControlFlow::Break(());
+                }
+                let metadata = history.metadata().filter(|it| trusts_index && it.position == position);
+                if let Some(metadata) = metadata {
+                    parts.copy_to(&mut key);
+                    spans.push(Some(append(RecordFields {
+                        key: &key,
+                        value: b"",
+                        create_revision: metadata.created,
+                        mod_revision: position.revision,
+                        version: metadata.version,
+                        lease: lease_of(&key),
+                    })));
+                } else {
+                    changed.push(parts, position);
+                    spans.push(None);
+                }
+                ControlFlow::Continue(())
+            });
+
+        let read = self.read_each(&changed, |located, record| {
             let position = located.position;
             let fields =
                 RecordFields::decode(record.bytes()).map_err(|source| MvccError::InvalidRecord { position, source })?;
             located.check(fields.key)?;
-            encoded.clear();
-            RecordFields { value: b"", ..fields }.encode(&mut encoded);
-            buffer.extend_from_slice(&encoded);
-            Ok(buffer.len() - encoded.len()..buffer.len())
+            Ok(append(fields))
         })?;
-        let buffer: &[u8] = buffer;
-        Ok(spans.into_iter().map(|span| &buffer[span]).collect())
+        let (buffer, mut read): (&[u8], _) = (buffer, read.into_iter());
+        let spans = spans.into_iter().filter_map(|span| span.or_else(|| read.next()));
+        Ok(spans.map(|span| &buffer[span]).collect())
     }
 
     fn pairs(&self, positions: &LocatedKeys) -> Result<Vec<KeyValue>, MvccError> {
@@ -342,19 +378,20 @@ impl StoreState {
         }
 
         // The file stores records in revision order, so read them in that order.
-        let mut order: Vec<(Revision, usize)> = positions
+        let mut order: Vec<(ChangePosition, usize)> = positions
             .iter()
             .enumerate()
-            .map(|(at, located)| (located.position.revision, at))
+            .map(|(at, located)| (located.position, at))
             .collect();
-        order.sort_unstable_by_key(|(revision, _)| *revision);
-        let is_stored =
-            |(revision, _): &(Revision, usize)| self.records.is_some() && *revision <= self.committed_revision;
+        order.sort_unstable_by_key(|(position, _)| *position);
+        let is_stored = |(position, _): &(ChangePosition, usize)| {
+            self.records.is_some() && position.revision <= self.committed_revision
+        };
         let (stored, others) = order.split_at(order.partition_point(is_stored));
         let mut all: Vec<Option<T>> = Vec::new();
         all.resize_with(positions.len(), || None);
         if let Some(records) = &self.records {
-            let keys = stored.iter().map(|(_, at)| encode_live(positions.get(*at).position));
+            let keys = stored.iter().map(|(position, _)| encode_live(*position));
             let mut slots = stored.iter().map(|(_, at)| *at);
             records.get_each(keys, |record| {
                 let at = slots.next().expect("one for each key");
@@ -377,39 +414,39 @@ impl StoreState {
     pub(crate) fn records_from(
         &self,
         from: ChangePosition,
-    ) -> Result<impl Iterator<Item = Result<(RecordKey, Bytes), MvccError>> + '_, MvccError> {
+    ) -> Result<impl Iterator<Item = Result<(RecordKey, RecordRef<'_>), MvccError>>, MvccError> {
         let (start, _) = RecordKey::live(from).encode();
         let committed = match &self.records {
             Some(records) if from.revision <= self.committed_revision => {
-                Some(records.range(&start[..RECORD_KEY_BYTES])?)
+                Some(records.borrowed_range(&start[..RECORD_KEY_BYTES])?)
             }
             _ => None,
         };
         let committed = committed.into_iter().flatten().map(|entry| {
             let (key, record) = entry?;
-            Ok((decode_record_key(&key)?, record))
+            Ok((decode_record_key(key)?, RecordRef::Stored(record)))
         });
         let first_recent = from.max(ChangePosition::first(self.committed_revision.next()));
         let recent = self.recent.iter_from(first_recent);
-        Ok(committed.chain(recent.map(|found| Ok((found.key, found.record.clone())))))
+        Ok(committed.chain(recent.map(|found| Ok((found.key, RecordRef::Recent(&found.record))))))
     }
 }
 
 /// A record borrowed from the file or from the uncommitted records.
-enum RecordRef<'s> {
+pub(crate) enum RecordRef<'s> {
     Stored(ValueRef<'s>),
     Recent(&'s Bytes),
 }
 
 impl<'s> RecordRef<'s> {
-    fn bytes(&self) -> &'s [u8] {
+    pub(crate) fn bytes(&self) -> &'s [u8] {
         match self {
             RecordRef::Stored(value) => value.bytes(),
             RecordRef::Recent(bytes) => bytes,
         }
     }
 
-    fn share(&self) -> Bytes {
+    pub(crate) fn share(&self) -> Bytes {
         match self {
             RecordRef::Stored(value) => value.to_shared(),
             RecordRef::Recent(bytes) => (*bytes).clone(),

@@ -60,9 +60,9 @@ impl View {
             // A damaged store may lack a record. The scrub reports that.
             while current.next_if(|position| *position < key.position).is_some() {}
             if current.peek() == Some(&key.position) {
-                totals.live.add(&record);
+                totals.live.add(record.bytes());
             } else {
-                totals.past.add(&record);
+                totals.past.add(record.bytes());
             }
         }
         Ok(totals)

@@ -70,9 +70,9 @@ impl View {
             .filter(|it| Some(*it) > self.compact_revision());
         for entry in self.state.records_from(ChangePosition::first(Revision(0)))? {
             let (at, record) = entry?;
-            let position = at.position;
+            let (position, record) = (at.position, record.bytes());
             let fields =
-                RecordFields::decode(&record).map_err(|source| MvccError::InvalidRecord { position, source })?;
+                RecordFields::decode(record).map_err(|source| MvccError::InvalidRecord { position, source })?;
             // Skip the record without a key that a revision bump leaves.
             if fields.key.is_empty() || !fields.key.starts_with(prefix) {
                 continue;

@@ -49,7 +49,7 @@ impl View {
         let records = self.state.records_from(from)?;
         let events = records.map(|record| {
             let (at, record) = record?;
-            Event::from_record(at, record).map(|event| (at, event))
+            Event::from_record(at, record.share()).map(|event| (at, event))
         });
         Ok(Box::new(events.filter_map(move |event| {
             let (at, event) = match event {

@@ -8,7 +8,7 @@ use crate::error::{MvccError, ReadError};
 use crate::hash::{self, KeyHash};
 use crate::key_index::FoundChanges;
 use crate::range::{KeyRange, RangeQuery, RangeResult, RecordList};
-use crate::record::KeyValue;
+use crate::record::{KeyValue, LeaseId};
 use crate::revision::{ChangePosition, RecordKey, Revision};
 use crate::state::StoreState;
 use crate::write_txn::Event;
@@ -61,13 +61,19 @@ impl View {
     }
 
     /// Like [`View::range`], for a [list](RangeQuery::is_list). Zero-copy: the records are borrowed from the
-    /// store. If the query omits the values, the records are encoded into `buffer` instead.
+    /// store. If the query omits the values, the records are encoded into `buffer` instead, and `lease_of` must
+    /// return the lease that a key has in this view.
     ///
     /// # Errors
     /// See [`View::range`].
-    pub fn records<'v>(&'v self, query: &RangeQuery, buffer: &'v mut Vec<u8>) -> Result<RecordList<'v>, ReadError> {
+    pub fn records<'v>(
+        &'v self,
+        query: &RangeQuery,
+        lease_of: impl Fn(&[u8]) -> Option<LeaseId>,
+        buffer: &'v mut Vec<u8>,
+    ) -> Result<RecordList<'v>, ReadError> {
         debug_assert!(query.is_list());
-        self.state.records(query, self.state.revision, buffer)
+        self.state.records(query, self.state.revision, lease_of, buffer)
     }
 
     /// Number of keys in `keys` at `revision`, or at the current revision if `revision` is `None`. The cost depends on
@@ -112,7 +118,7 @@ impl View {
         Ok(records.map(|record| {
             let (key, record) = record?;
             self.state.quarantine.check(key.position)?;
-            Event::from_record(key, record)
+            Event::from_record(key, record.share())
         }))
     }
 
@@ -158,7 +164,7 @@ impl View {
                 .transpose()?
                 .filter(|(at, _)| at.position == position)
                 .ok_or(MvccError::MissingRecord { position })?;
-            Event::from_record(at, record)
+            Event::from_record(at, record.share())
         })
     }
 

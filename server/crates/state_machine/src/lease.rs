@@ -39,6 +39,17 @@ impl Lease {
         self.keys.iter()
     }
 
+    /// Copies of the attached keys, in one allocation. Sharing a key would cost an atomic operation on cold memory.
+    pub fn copy_keys(&self) -> Vec<Bytes> {
+        let (mut all, mut lengths) = (Vec::with_capacity(self.key_bytes), Vec::with_capacity(self.key_count()));
+        for key in &self.keys {
+            all.extend_from_slice(key);
+            lengths.push(key.len());
+        }
+        let mut all = Bytes::from(all);
+        lengths.into_iter().map(|length| all.split_to(length)).collect()
+    }
+
     /// The number of attached keys.
     pub fn key_count(&self) -> usize {
         self.keys.size()
@@ -124,7 +135,11 @@ impl Leases {
     }
 
     /// The lease to which a key is attached.
-    pub(crate) fn lease_of(&self, key: &[u8]) -> Option<LeaseId> {
+    pub fn lease_of(&self, key: &[u8]) -> Option<LeaseId> {
+        // Saves hashing the key.
+        if self.lease_by_key.is_empty() {
+            return None;
+        }
         self.lease_by_key.get(key).copied()
     }
 
@@ -218,9 +233,6 @@ impl Leases {
 
     /// Detaches a key from its lease, if it has one.
     pub(crate) fn detach(&mut self, key: &Bytes) {
-        if self.lease_by_key.is_empty() {
-            return;
-        }
         let Some(id) = self.lease_of(key) else {
             return;
         };

@@ -9,7 +9,7 @@ use crate::StorageError;
 use crate::page::{
     BUCKET_FLAG, Node, NodeKind, PageHeader, PageKind, PageNumber, SearchKey, key_prefix, prefetch_element, value_at,
 };
-use crate::reader::{Bucket, DEPTH_MAX, FileState, Item};
+use crate::reader::{Bucket, DEPTH_MAX, FileState};
 
 /// Keys looked up per batch: about as many cache misses as a CPU can have in flight.
 const LOOKUP_BATCH: usize = 16;
@@ -22,6 +22,10 @@ pub struct ValueRef<'b> {
 }
 
 impl<'b> ValueRef<'b> {
+    pub(crate) fn new(state: &'b Arc<FileState>, bytes: &'b [u8]) -> ValueRef<'b> {
+        ValueRef { state, bytes }
+    }
+
     /// The bytes of the value.
     pub fn bytes(&self) -> &'b [u8] {
         self.bytes
@@ -49,6 +53,7 @@ impl Bucket {
         let mut path = SearchPath::new(self);
         let mut batch = Vec::with_capacity(LOOKUP_BATCH);
         let mut candidates = Vec::with_capacity(LOOKUP_BATCH);
+        let (mut last_prefix, mut last_leaf) = (None, None);
         loop {
             batch.extend(keys.by_ref().take(LOOKUP_BATCH));
             if batch.is_empty() {
@@ -56,7 +61,11 @@ impl Bucket {
             }
             // Run each step for the whole batch before the next, so that the cache misses on their pages overlap
             // (prefetching).
-            candidates.extend(batch.iter().map(|key| path.locate(key.as_ref())));
+            candidates.extend(batch.iter().map(|key| {
+                let prefix = key_prefix(key.as_ref());
+                let is_distinct = last_prefix.replace(prefix) != Some(prefix);
+                is_distinct.then(|| path.locate(prefix))?
+            }));
             let touched = candidates
                 .iter()
                 .flatten()
@@ -67,24 +76,36 @@ impl Bucket {
             for (candidate, key) in candidates.drain(..).zip(&batch) {
                 let key = key.as_ref();
                 let fast_result = candidate.and_then(|candidate| candidate.find_value(state, key));
-                on_value(match fast_result {
-                    Some(bytes) => Some(ValueRef { state, bytes }),
-                    None => self.value(key)?,
-                })?;
+                let bytes = match fast_result {
+                    None => self.value_near(key, &mut last_leaf)?,
+                    found => found,
+                };
+                on_value(bytes.map(|bytes| ValueRef { state, bytes }))?;
             }
             batch.clear();
         }
     }
 
-    fn value(&self, key: &[u8]) -> Result<Option<ValueRef<'_>>, StorageError> {
-        let state = &self.committed.state;
-        self.find(key)?
-            .and_then(Item::plain_value)
-            .map(|extent| {
-                let bytes = state.slice(extent)?;
-                Ok(ValueRef { state, bytes })
-            })
-            .transpose()
+    /// Searches `last_leaf` before the whole tree: the records of one transaction share their prefix, and follow each
+    /// other. The leaf comes with a guess of the next index.
+    fn value_near<'b>(
+        &'b self,
+        key: &[u8],
+        last_leaf: &mut Option<(Node<'b>, usize)>,
+    ) -> Result<Option<&'b [u8]>, StorageError> {
+        let key = SearchKey::new(key);
+        let plain_value = |(flags, _, value)| (flags & BUCKET_FLAG == 0).then_some(value);
+        if let Some((leaf, next)) = last_leaf
+            && let Ok(Some(element)) = leaf.find(&key, Some(*next))
+        {
+            *next += 1;
+            return Ok(plain_value(element));
+        }
+        let (extent, leaf, guess) = self.leaf_for(&key)?;
+        let found = leaf.find(&key, guess);
+        let found = found.map_err(|reason| self.committed.state.damaged_at(extent, &reason))?;
+        *last_leaf = Some((leaf, 1));
+        Ok(found.and_then(plain_value))
     }
 }
 
@@ -92,7 +113,7 @@ impl Bucket {
 /// in its last steps.
 ///
 /// The search requires keys with distinct 8-byte prefixes. In other trees and in damaged pages it finds nothing. The
-/// slow path, [`Bucket::value`], then finds the value or reports the damage.
+/// slow path, [`Bucket::value_near`], then finds the value or reports the damage.
 struct SearchPath<'b> {
     bucket: &'b Bucket,
     /// Number of branch levels above the leaves; 0 if the file is damaged.
@@ -150,8 +171,7 @@ impl<'b> SearchPath<'b> {
         }
     }
 
-    fn locate(&mut self, key: &[u8]) -> Option<LeafCandidate<'b>> {
-        let number = key_prefix(key);
+    fn locate(&mut self, number: u64) -> Option<LeafCandidate<'b>> {
         while self.branches.len() > 1 && !self.branches.last()?.range.contains(number) {
             self.branches.pop();
         }

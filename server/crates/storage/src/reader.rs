@@ -5,11 +5,11 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use crate::StorageError;
 use crate::disk::map::Map;
 use crate::page::{
     BUCKET_FLAG, BUCKET_HEADER_SIZE, LeafElement, Meta, Node, NodeKind, PageHeader, PageNumber, SearchKey, u64_at,
 };
+use crate::{StorageError, ValueRef};
 
 /// Maximum depth of a tree. A branch has at least two children, and no file system holds 2^48 pages of 4 KiB, so a
 /// greater depth means that the file is damaged and its pages form a cycle.
@@ -285,6 +285,16 @@ impl Bucket {
         Ok(BucketRange { cursor, failed: false })
     }
 
+    /// Like [`Bucket::range`], but borrows the pairs, which saves two allocations for each.
+    pub fn borrowed_range(
+        &self,
+        from: &[u8],
+    ) -> Result<impl Iterator<Item = Result<(&[u8], ValueRef<'_>), StorageError>> + use<'_>, StorageError> {
+        let (state, mut range) = (&self.committed.state, self.range(from)?);
+        let borrow = move |item: Item| Ok((state.slice(item.key)?, ValueRef::new(state, state.slice(item.value)?)));
+        Ok(std::iter::from_fn(move || range.next_plain()).map(move |item| item.and_then(borrow)))
+    }
+
     /// Calls `visit` for each pair in ascending order. Stops at the first error from `visit` or from reading the file.
     /// Nothing is copied or reference-counted, which suits full scans that keep few of the pairs.
     pub fn visit<F: From<StorageError>>(&self, mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), F>) -> Result<(), F> {
@@ -320,19 +330,29 @@ impl Bucket {
     pub(crate) fn find(&self, key: &[u8]) -> Result<Option<Item>, StorageError> {
         let state = &self.committed.state;
         let search_key = SearchKey::new(key);
+        let (extent, leaf, guess) = self.leaf_for(&search_key)?;
+        let found = leaf.find(&search_key, guess);
+        let found = found.map_err(|reason| state.damaged_at(extent, &reason))?;
+        Ok(found.map(|element| Item::from_element(state, element)))
+    }
+
+    /// The only leaf that can have the key, and a guess of its index there.
+    #[inline]
+    pub(crate) fn leaf_for(&self, key: &SearchKey<'_>) -> Result<(Extent, Node<'_>, Option<usize>), StorageError> {
+        let state = &self.committed.state;
         let (mut extent, mut guess) = (self.root, None);
         for _ in 0..DEPTH_MAX {
-            let damaged = |reason: String| state.damaged_at(extent, &reason);
             let node = state.node(extent)?;
             if node.kind() == NodeKind::Leaf {
-                let found = node.find(&search_key, guess).map_err(damaged)?;
-                return Ok(found.map(|element| Item::from_element(state, element)));
+                return Ok((extent, node, guess));
             }
-            let child = node.child_for(&search_key).map_err(damaged)?;
+            let child = node
+                .child_for(key)
+                .map_err(|reason| state.damaged_at(extent, &reason))?;
             // Key prefixes are usually consecutive numbers, so the distance from the child's first prefix is a good
             // guess for the key's index in the child.
             let first = node.prefix_at(child);
-            guess = first.map(|first| search_key.prefix.wrapping_sub(first) as usize);
+            guess = first.map(|first| key.prefix.wrapping_sub(first) as usize);
             extent = state.page_extent(node.child(child))?;
         }
         Err(state.too_deep_error())
@@ -458,25 +478,27 @@ pub struct BucketRange {
     failed: bool,
 }
 
+impl BucketRange {
+    /// The next element that is not a bucket.
+    #[inline]
+    fn next_plain(&mut self) -> Option<Result<Item, StorageError>> {
+        while !self.failed {
+            let next = self.cursor.next_item().transpose()?;
+            self.failed = next.is_err();
+            if !next.as_ref().is_ok_and(|item| item.flags & BUCKET_FLAG != 0) {
+                return Some(next);
+            }
+        }
+        None
+    }
+}
+
 impl Iterator for BucketRange {
     type Item = Result<(Bytes, Bytes), StorageError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        while !self.failed {
-            match self.cursor.next_item() {
-                Ok(None) => return None,
-                Ok(Some(item)) if item.flags & BUCKET_FLAG != 0 => {}
-                Ok(Some(item)) => {
-                    let key = item.key(&self.cursor.state);
-                    let value = self.cursor.state.share(item.value);
-                    return Some(value.map(|value| (key, value)));
-                }
-                Err(error) => {
-                    self.failed = true;
-                    return Some(Err(error));
-                }
-            }
-        }
-        None
+        let item = self.next_plain()?;
+        let state = &self.cursor.state;
+        Some(item.and_then(|item| Ok((item.key(state), state.share(item.value)?))))
     }
 }

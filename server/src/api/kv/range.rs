@@ -47,7 +47,7 @@ impl RangeRead {
             let mut buffer = Vec::new();
             let found = state
                 .view
-                .records(&query, &mut buffer)
+                .records(&query, |key| state.leases.lease_of(key), &mut buffer)
                 .map(|list| BorrowedRange { list, header });
             let (found, length, permit) = self.reserve(found, started, budget)?;
             let mut message = UnaryResponse::with_prefix(length, length);

@@ -176,12 +176,12 @@ fn compare(
     let may_be_deleted = |revision| Some(revision) == compacted || (Some(revision) < compacted && !is_pruned);
 
     let start = encode_live(ChangePosition::first(*revisions.start()));
-    let mut records = records.range(&start)?;
+    let mut records = records.borrowed_range(&start)?;
     let mut next_record = || -> Result<_, MvccError> {
         let Some((key, record)) = records.next().transpose()? else {
             return Ok(None);
         };
-        Ok(Some((decode_record_key(&key)?.position, (key, record))))
+        Ok(Some((decode_record_key(key)?.position, (key, record))))
     };
     let (mut current, mut verified) = (next_record()?, 0);
 
@@ -199,9 +199,12 @@ fn compare(
                 current = next_record()?;
             }
             match current.as_ref().filter(|(position, _)| *position == entry.position) {
-                Some((_, (_, record))) if entry.checksum.matches(record) => verified += 1,
+                Some((_, (_, record))) if entry.checksum.matches(record.bytes()) => verified += 1,
                 None if may_be_deleted(entry.position.revision) => {}
-                found => report(Mismatch::Record(entry, found.map(|(_, stored)| stored.clone()))),
+                found => {
+                    let stored = found.map(|(_, (key, record))| (Bytes::copy_from_slice(key), record.to_shared()));
+                    report(Mismatch::Record(entry, stored));
+                }
             }
         }
         if RecordKey::decode(&key).is_some_and(|key| key.position.revision > *revisions.end()) {

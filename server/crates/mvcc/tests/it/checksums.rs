@@ -105,9 +105,11 @@ fn changed_value_fails_every_read_of_it_and_no_other() {
     for view in [earlier_view, member.store.view()] {
         assert!(is_quarantined(&view.get(b"k1", None)));
         assert!(is_quarantined(&view.range(&RangeQuery::new(KeyRange::All))));
-        assert!(is_quarantined(
-            &view.records(&RangeQuery::new(KeyRange::All), &mut Vec::new())
-        ));
+        assert!(is_quarantined(&view.records(
+            &RangeQuery::new(KeyRange::All),
+            |_| None,
+            &mut Vec::new()
+        )));
         assert!(view.history(Revision(2)).unwrap().any(|event| event.is_err()));
         assert!(view.find_changes(std::iter::empty(), first, 1, usize::MAX).is_none());
         for keys in [single("k1"), KeyRange::All] {

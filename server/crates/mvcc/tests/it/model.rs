@@ -182,7 +182,8 @@ fn check_query(view: &View, model: &Model, query: &RangeQuery) {
     let (result, (pairs, count, more)) = result;
     if query.is_list() {
         let mut buffer = Vec::new();
-        let list = view.records(query, &mut buffer).expect("readable");
+        let lease_of = |key: &[u8]| view.get(key, None).expect("readable")?.lease;
+        let list = view.records(query, lease_of, &mut buffer).expect("readable");
         let records = result.pairs.iter().map(|pair| &pair.record()[..]);
         assert!(list.records.iter().copied().eq(records), "{query:?}");
         assert_eq!(
