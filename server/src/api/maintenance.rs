@@ -29,10 +29,10 @@ use crate::handle::status::{BadRequest, from_join_error, run_blocking};
 use crate::sys::clock;
 use crate::tasks::cluster_version;
 
-/// Bytes of a snapshot per message; etcd's value.
-const BLOB_SIZE: usize = 32_768;
+/// Bytes of a snapshot per message. With etcd's 32 KiB, the hand-overs between threads cost more than the SHA-256.
+const BLOB_SIZE: usize = 512 << 10;
 /// Maximum number of snapshot messages queued for a slow client.
-const BLOB_QUEUE_MAX: usize = 16;
+const BLOB_QUEUE_MAX: usize = 3;
 /// Maximum concurrent snapshots; further requests wait. Each snapshot occupies a thread, and prevents reuse of the
 /// database pages that it reads.
 const SNAPSHOTS_MAX: usize = 4;

@@ -11,7 +11,7 @@ use crate::client::{ClientArguments, block_on};
 
 /// Idle timeout of the transfer. Its total duration is unlimited.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Upper limit for one message; members send 32 KiB at a time.
+/// Upper limit for one message; members send at most 512 KiB at a time.
 const CHUNK_BYTES_MAX: usize = 16 << 20;
 
 /// Writes a member's snapshot to `new`; returns the server version, or an empty string if the member does not send it.

@@ -169,7 +169,12 @@ impl SnapshotWriter {
         let written = self.file.write_all(bytes);
         written.map_err(StorageError::io("write", self.path()))?;
         self.size += bytes.len() as u64;
-        self.tail.extend_from_slice(bytes);
+        let (body, end) = bytes.split_at(bytes.len().saturating_sub(HASH_BYTES));
+        if !body.is_empty() {
+            self.hash.update(self.tail.drain(..));
+            self.hash.update(body);
+        }
+        self.tail.extend_from_slice(end);
         let known = self.tail.len().saturating_sub(HASH_BYTES);
         self.hash.update(&self.tail[..known]);
         self.tail.drain(..known);

@@ -202,7 +202,7 @@ impl Replay {
             has_v2_requests: false,
         };
         let options = ApplyOptions {
-            commit_interval: Duration::MAX,
+            commit_interval: Some(Duration::MAX),
             commit_operations: COMMIT_OPERATIONS,
             snapshot_count: u64::MAX,
             compaction_step: usize::MAX,
