@@ -6,6 +6,8 @@ use std::time::Duration;
 
 /// No step may be silent for more than ten seconds. The margin is for busy hosts.
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(8);
+/// Work that takes longer than this shows that it has begun.
+const FIRST_HEARTBEAT: Duration = Duration::from_secs(2);
 
 /// Calls a function periodically until it is dropped. It has its own thread, so the work may block.
 #[derive(Debug)]
@@ -15,10 +17,21 @@ pub(super) struct Heartbeat {
 }
 
 impl Heartbeat {
-    pub(super) fn start(interval: Duration, mut print: impl FnMut() + Send + 'static) -> Heartbeat {
+    /// For work that has announced itself.
+    pub(super) fn start(interval: Duration, print: impl FnMut() + Send + 'static) -> Heartbeat {
+        Heartbeat::start_after(interval, interval, print)
+    }
+
+    /// For work that has printed nothing yet.
+    pub(super) fn start_early(interval: Duration, print: impl FnMut() + Send + 'static) -> Heartbeat {
+        Heartbeat::start_after(interval.min(FIRST_HEARTBEAT), interval, print)
+    }
+
+    fn start_after(mut silence: Duration, interval: Duration, mut print: impl FnMut() + Send + 'static) -> Heartbeat {
         let (stop, stopped) = mpsc::channel();
         let run = move || {
-            while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+            while stopped.recv_timeout(silence) == Err(RecvTimeoutError::Timeout) {
+                silence = interval;
                 print();
             }
         };

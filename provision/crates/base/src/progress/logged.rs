@@ -44,7 +44,7 @@ impl LoggedProgress {
         drop(activity);
         self.heartbeat.borrow_mut().get_or_insert_with(|| {
             let (print, activity, started) = (Arc::clone(&self.print), Arc::clone(&self.activity), clock::now());
-            Heartbeat::start(self.interval, move || {
+            Heartbeat::start_early(self.interval, move || {
                 let text = activity.lock().unwrap_or_else(PoisonError::into_inner).to_string();
                 print(&text, started.elapsed());
             })
