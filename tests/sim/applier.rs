@@ -46,7 +46,7 @@ pub(crate) const SETTINGS: StateMachineSettings = StateMachineSettings {
 /// The pace of commits, snapshots and compactions.
 pub(crate) fn apply_pace(scenario: &Scenario) -> ApplyOptions {
     ApplyOptions {
-        commit_interval: Duration::from_micros(scenario.commit_interval),
+        commit_interval: scenario.commit_interval.map(Duration::from_micros),
         commit_operations: COMMIT_OPERATIONS,
         snapshot_count: scenario.snapshot_count,
         compaction_step: scenario.compaction_step,

@@ -104,7 +104,7 @@ pub(crate) struct Scenario {
     /// The longest normal pause before applying continues.
     pub(crate) apply_time: Micros,
     /// The longest time that a change waits for its commit.
-    pub(crate) commit_interval: Micros,
+    pub(crate) commit_interval: Option<Micros>,
     /// The number of applied entries between two raft snapshots.
     pub(crate) snapshot_count: u64,
     /// The number of entries before a raft snapshot that stay in memory, for followers that are behind.
@@ -167,7 +167,9 @@ impl Scenario {
             clock_drift: rng.one_in(2),
             sync_time: rng.pick(&[200, 1_000, 5_000, 20_000]),
             apply_time: rng.pick(&[100, 1_000, 20_000, 100_000]),
-            commit_interval: rng.pick(&[10, 50, 100, 400]) * MILLISECOND,
+            commit_interval: rng
+                .pick(&[Some(10), Some(50), Some(100), None])
+                .map(|it| it * MILLISECOND),
             snapshot_count: rng.pick(&[10, 10, 50, 100, 1000]),
             catch_up: rng.pick(&[0, 2, 10, 100]),
             compaction_step: rng.pick(&[3, 10, 100, 500]),

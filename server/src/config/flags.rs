@@ -219,8 +219,8 @@ flags! {
             "snapshot files to keep; 0 keeps all";
         MAX_WALS: Number(0, u32::MAX as u64) = "max-wals" "N" "5",
             "write-ahead log files to keep; 0 keeps all";
-        BACKEND_BATCH_INTERVAL: Interval = "backend-batch-interval" "TIME" "100ms",
-            "maximum time between commits to the database file";
+        BACKEND_BATCH_INTERVAL: Time = "backend-batch-interval" "TIME" "0",
+            "maximum time between commits to the database file; 0 is 100 to 500ms, by size";
         BACKEND_BATCH_LIMIT: Count = "backend-batch-limit" "N" "10000",
             "maximum changes per commit to the database file";
         SPACE_RETURN: Boolean = "space-return" "BOOL" "true",

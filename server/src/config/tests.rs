@@ -148,7 +148,7 @@ fn defaults_match_etcd() {
         snapshot_catchup_entries: 5000,
         max_snapshots: KeepFiles::Newest(count(5)),
         max_wals: KeepFiles::Newest(count(5)),
-        backend_batch_interval: Duration::from_millis(100),
+        backend_batch_interval: None,
         backend_batch_limit: count(10_000),
         compaction_batch_limit: count(500),
         compaction_sleep_interval: Duration::from_millis(2),
@@ -429,7 +429,7 @@ const ACCEPTED: &[Accepted] = &[
     }),
     ("backend-batch-interval", "0", |_| {}),
     ("backend-batch-interval", "20ms", |c| {
-        c.backend_batch_interval = Duration::from_millis(20);
+        c.backend_batch_interval = Some(Duration::from_millis(20));
     }),
     ("backend-batch-limit", "9", |c| {
         c.backend_batch_limit = count(9);
@@ -934,7 +934,7 @@ fn config_file_accepts_etcd_and_yaml_value_forms() {
     );
     assert_eq!(config.listen_client_urls.len(), 2);
     assert_eq!(config.advertise_client_urls.len(), 2);
-    assert_eq!(config.backend_batch_interval, Duration::from_millis(20));
+    assert_eq!(config.backend_batch_interval, Some(Duration::from_millis(20)));
     assert_eq!(
         config.auto_compaction,
         AutoCompaction::Periodic(Duration::from_secs(5 * 3600))

@@ -171,7 +171,7 @@ impl Config {
             snapshot_catchup_entries: flags::SNAPSHOT_CATCHUP_ENTRIES.read(settings)?.get(),
             max_snapshots: keep_files(settings, flags::MAX_SNAPSHOTS)?,
             max_wals: keep_files(settings, flags::MAX_WALS)?,
-            backend_batch_interval: flags::BACKEND_BATCH_INTERVAL.read(settings)?,
+            backend_batch_interval: Some(flags::BACKEND_BATCH_INTERVAL.read(settings)?).filter(|it| !it.is_zero()),
             backend_batch_limit: flags::BACKEND_BATCH_LIMIT.read(settings)?,
             compaction_batch_limit: flags::COMPACTION_BATCH_LIMIT.read(settings)?,
             compaction_sleep_interval: flags::COMPACTION_SLEEP_INTERVAL.read(settings)?,

@@ -131,8 +131,8 @@ pub struct Config {
     pub max_snapshots: KeepFiles,
     /// How many write-ahead log files to keep.
     pub max_wals: KeepFiles,
-    /// Maximum time between commits to the database file.
-    pub backend_batch_interval: Duration,
+    /// Maximum time between commits to the database file; `None` leaves it to the size of the changes.
+    pub backend_batch_interval: Option<Duration>,
     /// Maximum number of changes per commit to the database file.
     pub backend_batch_limit: NonZeroU64,
     /// Keys or records scanned in one batch of a compaction.

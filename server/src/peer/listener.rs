@@ -206,7 +206,7 @@ fn handle_stream(transport: &Transport, request: &Request<RequestBody>) -> Respo
         return error_response(StatusCode::PRECONDITION_FAILED, "to field mismatch");
     }
     let distrust = request.extensions().get().cloned().unwrap_or_default();
-    Response::new(streams::write(shared.clone(), &peer, kind, distrust))
+    Response::new(streams::write(shared, &peer, kind, distrust))
 }
 
 async fn handle_message(shared: &TransportState, request: Request<RequestBody>) -> Response<BoxBody> {
@@ -224,7 +224,7 @@ async fn handle_message(shared: &TransportState, request: Request<RequestBody>) 
         return bad("error unmarshalling raft message");
     };
     if let Some(peer) = shared.find(envelope.from()) {
-        shared.metrics().record_received(peer.id, length);
+        shared.metrics().received_bytes(peer.id).inc_by(length as u64);
     }
     if envelope.kind() == EnvelopeKind::Snapshot {
         // A snapshot must not be applied without its database, so a snapshot message is rejected on this route.
@@ -276,7 +276,7 @@ async fn handle_snapshot(shared: &TransportState, request: Request<RequestBody>)
         let metrics = &settings.metrics.peers;
         metrics.record_snapshot_received(peer.id, stored.is_ok(), took);
         if let Ok(size) = &stored {
-            metrics.record_received(peer.id, *size as usize);
+            metrics.received_bytes(peer.id).inc_by(*size);
         }
     }
     match stored {

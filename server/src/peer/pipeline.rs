@@ -71,7 +71,7 @@ async fn post_one(
         _ => shared.dialer.connect(url).await?,
     };
     let body = envelope.encode();
-    shared.metrics().record_sent(envelope.to(), body.len());
+    shared.metrics().sent_bytes(envelope.to()).inc_by(body.len() as u64);
     let request = with_raft_headers(shared, Request::post("/raft"), url)
         .header(CONTENT_TYPE, "application/protobuf")
         .body(full_body(body))

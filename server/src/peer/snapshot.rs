@@ -53,7 +53,7 @@ pub(super) async fn send_snapshot(
     let took = clock::monotonic() - transfer.started;
     match &sent {
         Ok(()) => {
-            shared.metrics().record_sent(peer.id, size as usize);
+            shared.metrics().sent_bytes(peer.id).inc_by(size);
             tracing::info!(
                 "snapshot-index" = index,
                 "remote-peer-id" = %peer.id,

@@ -28,6 +28,7 @@ use super::{
 };
 use crate::config::ETCD_VERSION;
 use crate::http::Distrust;
+use crate::telemetry::metrics::Counter;
 
 /// Maximum number of messages queued for a stream; etcd's value.
 const QUEUE_LEN_MAX: usize = 4096;
@@ -120,22 +121,19 @@ impl OutboundStream {
 }
 
 /// The body of a stream that `peer` opened. It ends when the stream is replaced or fails.
-pub(super) fn write(shared: Arc<TransportState>, peer: &Arc<Peer>, kind: StreamKind, distrust: Distrust) -> BoxBody {
+pub(super) fn write(shared: &TransportState, peer: &Arc<Peer>, kind: StreamKind, distrust: Distrust) -> BoxBody {
     let messages = peer.outbound(kind).attach();
     let writer = StreamWriter {
         kind,
         appends: AppendWriter::default(),
         messages,
         distrust,
+        sent_bytes: shared.metrics().sent_bytes(peer.id),
     };
-    let id = peer.id;
-    let frames = stream::unfold(writer, move |mut writer| {
-        let shared = shared.clone();
-        async move {
-            let bytes = writer.next().await?;
-            shared.metrics().record_sent(id, bytes.len());
-            Some((Ok::<_, BoxError>(hyper::body::Frame::data(bytes)), writer))
-        }
+    let frames = stream::unfold(writer, async |mut writer| {
+        let bytes = writer.next().await?;
+        writer.sent_bytes.inc_by(bytes.len() as u64);
+        Some((Ok::<_, BoxError>(hyper::body::Frame::data(bytes)), writer))
     });
     StreamBody::new(frames).boxed_unsync()
 }
@@ -145,6 +143,7 @@ struct StreamWriter {
     appends: AppendWriter,
     messages: Receiver<Envelope>,
     distrust: Distrust,
+    sent_bytes: Counter,
 }
 
 impl StreamWriter {
@@ -344,6 +343,7 @@ async fn receive_messages(shared: &TransportState, peer: &Peer, kind: StreamKind
     }
     let mut appends = AppendReader::new(peer.id, shared.settings.id);
     let mut received = BytesMut::new();
+    let received_bytes = shared.metrics().received_bytes(peer.id);
     loop {
         let bytes = match tokio::time::timeout(READ_TIMEOUT, body.frame()).await {
             Err(_) => return READ_TIMED_OUT.to_owned(),
@@ -351,7 +351,7 @@ async fn receive_messages(shared: &TransportState, peer: &Peer, kind: StreamKind
             Ok(Some(Err(error))) => return error.to_string(),
             Ok(Some(Ok(frame))) => frame.into_data().unwrap_or_default(),
         };
-        shared.metrics().record_received(peer.id, bytes.len());
+        received_bytes.inc_by(bytes.len() as u64);
         received.extend_from_slice(&bytes);
         let mut envelopes = Vec::new();
         let invalid = loop {

@@ -38,8 +38,8 @@ const PACK_INTERVAL_MIN: Duration = Duration::from_secs(10);
 const DISK_PERCENT_UNDER_WRITES: u32 = 1;
 /// The longest pause of a defrag pass, so that it finishes on a slow disk, too.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Clients count as writing if they have written within this time. For comparison, ordinary commits are about 100 ms
-/// apart.
+/// Clients count as writing if they have written within this time. For comparison, ordinary commits are 100 to
+/// 500 ms apart.
 const RECENT_WRITE_WINDOW: Duration = Duration::from_secs(1);
 /// The minimum pace for a Defragment call, whose caller is waiting. Without writes, the call does not pause at all.
 const DEFRAG_PACE: DefragPace = DefragPace {

@@ -93,6 +93,7 @@ pub(crate) struct PendingWork {
     awaiting_current: Vec<oneshot::Sender<()>>,
     /// The last reported verdict on the disk.
     disk_health: DiskHealth,
+    has_sent: bool,
 }
 
 impl RaftDriver {
@@ -117,6 +118,11 @@ impl RaftDriver {
             Err(TryRecvError::Disconnected) => self.is_stopping = true,
         }
         self.process_deadlines();
+    }
+
+    /// Whether messages were passed to the streams since the last call.
+    pub(super) fn take_has_sent(&mut self) -> bool {
+        std::mem::take(&mut self.pending.has_sent)
     }
 
     /// When [`RaftDriver::process_queued`] must be called, even without an input.
@@ -355,7 +361,10 @@ impl RaftDriver {
         // Send errors are ignored: if `apply_thread` has stopped, it has reported the cause, and this thread is stopped
         // next.
         match effect {
-            Effect::Send(envelopes) => self.transport.send(envelopes),
+            Effect::Send(envelopes) => {
+                self.pending.has_sent = true;
+                self.transport.send(envelopes);
+            }
             Effect::SendSnapshot(envelope) => {
                 let _ = self.apply.send(ApplyInput::SendSnapshot(envelope));
             }

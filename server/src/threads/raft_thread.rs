@@ -169,17 +169,22 @@ impl EventLoop {
         if let Some((work, written)) = finished {
             self.driver.finish_disk_work(&work, &written);
         }
+        let mut have_tasks_run = false;
         loop {
             self.driver.process_queued();
+            let has_sent = self.driver.take_has_sent();
             let now = clock::monotonic();
             let mut work = self.driver.take_disk_work(now);
             work.purge_snapshots = writer.is_purge_due(now);
             if !work.is_empty() || self.driver.is_stopping {
                 // Let the streams send first, so that the followers write the new entries at the same time.
-                yield_now().await;
+                if has_sent || !have_tasks_run {
+                    yield_now().await;
+                }
                 return work;
             }
             self.wait(|| false).await;
+            have_tasks_run = true;
         }
     }
 

@@ -4,19 +4,28 @@
 //! apply_thread ──changes──> watch thread ──deliveries──> a queue per stream ──> its task ──> client
 //! ```
 //!
-//! `apply_thread` hands over the changes of each revision and continues. [`watchers`], which the simulation also runs,
-//! decides which watcher gets which events.
+//! `apply_thread` hands over the changes of each revision and continues, or delivers a few itself. [`watchers`], which
+//! the simulation also runs, decides which watcher gets which events.
 
-use std::sync::atomic::{AtomicBool, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use std::task::{Wake, Waker};
 use std::thread::{self, Thread};
+use std::time::Duration;
 
 use mvcc::{Revision, RevisionEvents, View};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use watchers::{Limits, WatcherStream, Watchers};
+use watchers::{DeliveryStats, Limits, WatcherStream, Watchers};
 
+use crate::sys::clock;
 use crate::telemetry::metrics::Metrics;
+
+/// `apply_thread` delivers at most this many changes itself.
+const INLINE_CHANGES_MAX: usize = 4;
+/// A delivery takes longer than this only if it reaches many streams, or reads the disk. For each such period,
+/// `apply_thread` leaves the next [`HANDOVERS_PER_DELAY`] deliveries to the thread. So few writes wait for one.
+const INLINE_TIME_MAX: Duration = Duration::from_micros(200);
+const HANDOVERS_PER_DELAY: u32 = 100;
 
 /// The watchers of the member, and the thread that delivers to them.
 pub(crate) struct WatchHub {
@@ -24,6 +33,8 @@ pub(crate) struct WatchHub {
     /// Set when [`WatchHub::run`] has begun.
     thread: OnceLock<Thread>,
     is_stopped: AtomicBool,
+    /// How many more deliveries are left to the thread, however small they are.
+    handovers_due: AtomicU32,
     /// Limits concurrent history reads to one per CPU: after a restart, thousands of streams read history at once.
     history_reads: Arc<Semaphore>,
     metrics: Arc<Metrics>,
@@ -46,14 +57,36 @@ impl WatchHub {
             watchers: Arc::new(Watchers::new(revision, limits)),
             thread: OnceLock::new(),
             is_stopped: AtomicBool::new(false),
+            handovers_due: AtomicU32::new(0),
             history_reads: Arc::new(Semaphore::new(cores)),
             metrics,
         }
     }
 
-    /// Queues the changes that were applied; never waits for a watcher.
+    /// Passes on the changes that were applied; never waits for a watcher. The caller delivers a few changes itself,
+    /// unless a recent delivery was slow.
     pub(crate) fn publish(&self, view: View, changes: Vec<RevisionEvents>) {
-        self.watchers.publish(view, changes);
+        let is_small = changes.iter().map(|changed| changed.events.len()).sum::<usize>() <= INLINE_CHANGES_MAX;
+        let handed_over = (self.handovers_due).try_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1));
+        if !is_small || handed_over.is_ok() {
+            return self.watchers.publish(view, changes);
+        }
+        let started = clock::monotonic();
+        if let Some(stats) = self.watchers.publish_and_deliver(view, changes) {
+            self.report(stats);
+            let slowness = (clock::monotonic() - started).as_nanos() / INLINE_TIME_MAX.as_nanos();
+            let handovers = u32::try_from(slowness)
+                .unwrap_or(u32::MAX)
+                .saturating_mul(HANDOVERS_PER_DELAY);
+            self.handovers_due.store(handovers, Ordering::Relaxed);
+        }
+    }
+
+    fn report(&self, stats: DeliveryStats) {
+        self.metrics.watch.events.inc_by(stats.events as u64);
+        if let Some(fault) = stats.fault {
+            tracing::error!(%fault, "cannot read the previous key-value pair of a watch event");
+        }
     }
 
     /// Skips revisions whose changes were not published to this hub. Every stream reads those revisions from history
@@ -79,11 +112,7 @@ impl WatchHub {
                 thread::park();
                 continue;
             };
-            let stats = self.watchers.deliver(batch);
-            self.metrics.watch.events.inc_by(stats.events as u64);
-            if let Some(fault) = stats.fault {
-                tracing::error!(%fault, "cannot read the previous key-value pair of a watch event");
-            }
+            self.report(self.watchers.deliver(batch));
         }
         self.watchers.stop();
     }

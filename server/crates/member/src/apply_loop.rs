@@ -23,11 +23,18 @@ use crate::membership::rebuild_members;
 /// 15 GB, also if they all fail.
 const LOG_BYTES_MAX: usize = 512 << 20;
 
+/// The default interval of commits; etcd's value.
+const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
+/// The same while the changes are smaller than [`SMALL_BATCH_BYTES`]. The two syncs of such a commit cost more than its
+/// pages, and the log has made the changes durable already.
+const SMALL_BATCH_INTERVAL: Duration = Duration::from_millis(500);
+const SMALL_BATCH_BYTES: usize = 256 << 10;
+
 /// When to commit, and how fast to compact.
 #[derive(Debug, Clone, Copy)]
 pub struct ApplyOptions {
-    /// Longest time that a change waits for its commit.
-    pub commit_interval: Duration,
+    /// Longest time that a change waits for its commit. With `None`, that depends on the size of the changes.
+    pub commit_interval: Option<Duration>,
     /// A commit starts immediately once this many changes are pending.
     pub commit_operations: u64,
     /// Applied entries between two raft snapshots.
@@ -86,7 +93,8 @@ pub struct ApplyLoop<W> {
     version: Option<(u64, u64)>,
     /// Whether the log after the last raft snapshot has entries that another version of etcd cannot read.
     truncation: LogTruncation,
-    /// When the oldest uncommitted change must be committed.
+    /// When the oldest uncommitted change was made, and when it must be committed.
+    uncommitted_since: Option<Duration>,
     commit_due: Option<Duration>,
     pacing: CompactionPacing,
     /// Snapshot messages that wait for the next commit, because they carry the committed state.
@@ -217,6 +225,7 @@ impl<W> ApplyLoop<W> {
             last_entry: Index(0),
             log_bytes: 0,
             truncation,
+            uncommitted_since: None,
             commit_due: None,
             pacing: CompactionPacing::new(options.compaction_pause),
             snapshots_to_send: Vec::new(),
@@ -417,9 +426,16 @@ impl<W> ApplyLoop<W> {
     /// The next commit, if one is due and the disk is idle.
     pub fn next_commit(&mut self, now: Duration, is_disk_busy: bool) -> Option<PendingCommit<W>> {
         // The interval begins with the oldest uncommitted change, so later changes do not postpone the commit.
-        let needs_commit = self.machine.has_batch() || self.machine.store().is_compaction_blocked_by_readers();
-        if self.commit_due.is_none() && needs_commit {
-            self.commit_due = Some(now + self.options.commit_interval);
+        let is_compaction_blocked = self.machine.store().is_compaction_blocked_by_readers();
+        if self.machine.has_batch() || is_compaction_blocked {
+            let is_small = self.machine.store().batch().bytes() < SMALL_BATCH_BYTES && !is_compaction_blocked;
+            let default = if is_small {
+                SMALL_BATCH_INTERVAL
+            } else {
+                COMMIT_INTERVAL
+            };
+            let since = *self.uncommitted_since.get_or_insert(now);
+            self.commit_due = Some(since.saturating_add(self.options.commit_interval.unwrap_or(default)));
         }
 
         let is_due = !is_disk_busy && self.is_commit_due(now);
@@ -450,7 +466,7 @@ impl<W> ApplyLoop<W> {
         let position = self.machine.applied();
         let snapshot = self.is_snapshot_due(position).then(|| self.begin_snapshot(position));
 
-        self.commit_due = None;
+        (self.uncommitted_since, self.commit_due) = (None, None);
         PendingCommit {
             after: AfterCommit {
                 to_send: self.take_snapshot_messages(position),
@@ -623,7 +639,7 @@ impl<W> ApplyLoop<W> {
         self.log_bytes = 0;
         self.version = self.machine.members().version_numbers();
         self.truncation = LogTruncation::Unneeded;
-        self.commit_due = None;
+        (self.uncommitted_since, self.commit_due) = (None, None);
         self.pacing.end_pause();
         Ok(replaced)
     }

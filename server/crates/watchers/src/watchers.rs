@@ -49,6 +49,33 @@ struct Inbox {
     next_stream: u64,
     /// The waker of the delivering thread, set when that thread finds the inbox empty.
     idle_waker: Option<Waker>,
+    /// Set while [`Watchers::publish_and_deliver`] delivers in the place of that thread.
+    is_lent: bool,
+}
+
+impl Inbox {
+    fn is_empty(&self) -> bool {
+        self.commands.is_empty() && self.batches.is_empty() && self.lost.is_none() && !self.wakes_streams
+    }
+
+    fn drain(&mut self) -> PendingDeliveries {
+        let after = self.revision;
+        let last = self
+            .batches
+            .back()
+            .and_then(|batch| batch.changes.last())
+            .map_or(after, |changed| changed.revision);
+        self.revision = self.lost.map_or(last, |(_, to)| to);
+        self.bytes = 0;
+        PendingDeliveries {
+            after,
+            commands: std::mem::take(&mut self.commands),
+            batches: std::mem::take(&mut self.batches),
+            // No changes are queued while `lost` is set, so the dropped revisions come after all of `batches`.
+            lost: self.lost.take(),
+            wakes_streams: std::mem::take(&mut self.wakes_streams),
+        }
+    }
 }
 
 /// The commands and changes taken from the inbox for the next delivery.
@@ -93,17 +120,42 @@ impl Watchers {
 
     /// Queues applied changes for delivery.
     pub fn publish(&self, view: View, changes: Vec<RevisionEvents>) {
-        let (Some(first), Some(last)) = (changes.first(), changes.last()) else {
-            return;
-        };
-        let (first, last) = (first.revision, last.revision);
+        if let Some(inbox) = self.enqueue(view, changes) {
+            unlock_and_wake(inbox);
+        }
+    }
+
+    /// Like [`Watchers::publish`], but if the delivering thread is idle, the caller delivers in its place. That saves a
+    /// wake-up, which costs more than the delivery of a few events.
+    pub fn publish_and_deliver(&self, view: View, changes: Vec<RevisionEvents>) -> Option<DeliveryStats> {
+        let mut inbox = self.enqueue(view, changes)?;
+        // Every arrival takes the waker, so these changes are all that an idle thread has to deliver.
+        let idle_waker = inbox.idle_waker.take()?;
+        let pending = inbox.drain();
+        inbox.is_lent = true;
+        drop(inbox);
+
+        let stats = self.deliver(pending);
+
+        let mut inbox = self.lock_inbox();
+        inbox.is_lent = false;
+        inbox.idle_waker = Some(idle_waker);
+        if !inbox.is_empty() {
+            unlock_and_wake(inbox);
+        }
+        Some(stats)
+    }
+
+    /// Returns the locked inbox, unless there is nothing to deliver.
+    fn enqueue(&self, view: View, changes: Vec<RevisionEvents>) -> Option<MutexGuard<'_, Inbox>> {
+        let (first, last) = (changes.first()?.revision, changes.last()?.revision);
         assert!(
             changes.is_sorted_by(|a, b| a.revision.next() == b.revision),
             "no revision is skipped"
         );
         assert!(last <= view.revision(), "events follow their state");
         if self.skip_if_no_streams(last) {
-            return;
+            return None;
         }
         let bytes: usize = changes
             .iter()
@@ -118,7 +170,7 @@ impl Watchers {
             inbox.bytes += bytes;
             inbox.batches.push_back(Batch { view, changes });
         }
-        unlock_and_wake(inbox);
+        Some(inbox)
     }
 
     /// If no stream is open, skips the delivery of all revisions up to `last`, so that the next stream starts after
@@ -152,26 +204,11 @@ impl Watchers {
     /// `waker` for the next arrival.
     pub fn take(&self, waker: &Waker) -> Option<PendingDeliveries> {
         let mut inbox = self.lock_inbox();
-        if inbox.commands.is_empty() && inbox.batches.is_empty() && inbox.lost.is_none() && !inbox.wakes_streams {
+        if inbox.is_empty() || inbox.is_lent {
             inbox.idle_waker = Some(waker.clone());
             return None;
         }
-        let after = inbox.revision;
-        let last = inbox
-            .batches
-            .back()
-            .and_then(|batch| batch.changes.last())
-            .map_or(after, |changed| changed.revision);
-        inbox.revision = inbox.lost.map_or(last, |(_, to)| to);
-        inbox.bytes = 0;
-        Some(PendingDeliveries {
-            after,
-            commands: std::mem::take(&mut inbox.commands),
-            batches: std::mem::take(&mut inbox.batches),
-            // No changes are queued while `lost` is set, so the dropped revisions come after all of `batches`.
-            lost: inbox.lost.take(),
-            wakes_streams: std::mem::take(&mut inbox.wakes_streams),
-        })
+        Some(inbox.drain())
     }
 
     /// Executes the commands that were taken, and then puts the changes into the queues of the streams.
@@ -355,6 +392,29 @@ mod tests {
             panic!("no events");
         };
         assert_eq!((revision, &ids[..]), (Revision(4), &[2][..]));
+    }
+
+    #[test]
+    fn publisher_delivers_only_in_the_place_of_an_idle_thread() {
+        let (view, [second, third, fourth]) = changes();
+        let watchers = watchers();
+        let (stream, queue) = watchers.open();
+        assert!(watchers.join(stream, 1, &Arc::new(ALL), Revision(2)));
+        let pending = take(&watchers).expect("the commands");
+        assert!(watchers.publish_and_deliver(view.clone(), second).is_none());
+        watchers.deliver(pending);
+        watchers.deliver(take(&watchers).expect("the queued change"));
+
+        assert!(take(&watchers).is_none());
+        for changes in [third, fourth] {
+            let stats = watchers.publish_and_deliver(view.clone(), changes);
+            assert_eq!(stats.expect("the thread is idle").events, 1);
+        }
+        let revisions = std::iter::from_fn(|| match queue.try_next()? {
+            Delivery::Events { revision, .. } => Some(revision.0),
+            _ => None,
+        });
+        assert!(revisions.eq([2, 3, 4]));
     }
 
     #[test]

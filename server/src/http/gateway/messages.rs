@@ -113,6 +113,11 @@ fn exact_integer(text: &str) -> Option<i128> {
 
 /// Whether valid JSON has at most [`VALUES_MAX`] values, counted by the commas and brackets outside of strings.
 fn is_within_value_limit(json: &[u8]) -> bool {
+    // Long requests are mostly Base64, which has none of these bytes. This count is many times faster than the exact one.
+    if memchr::memchr3_iter(b',', b'[', b'{', json).count() <= VALUES_MAX {
+        return true;
+    }
+
     let (mut values, mut in_string, mut is_escaped) = (0, false, false);
     for byte in json {
         match byte {

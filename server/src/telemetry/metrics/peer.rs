@@ -120,14 +120,13 @@ impl PeerMetrics {
         }
     }
 
-    pub(crate) fn record_sent(&self, to: NodeId, bytes: usize) {
-        let counter = self.sent_bytes.get_or_create(&peer_label("To", to));
-        counter.inc_by(bytes as u64);
+    /// The counter of the bytes sent to a member. A stream keeps it, because the lookup costs as much as a heartbeat.
+    pub(crate) fn sent_bytes(&self, to: NodeId) -> Counter {
+        self.sent_bytes.get_or_create_owned(&peer_label("To", to))
     }
 
-    pub(crate) fn record_received(&self, from: NodeId, bytes: usize) {
-        let counter = self.received_bytes.get_or_create(&peer_label("From", from));
-        counter.inc_by(bytes as u64);
+    pub(crate) fn received_bytes(&self, from: NodeId) -> Counter {
+        self.received_bytes.get_or_create_owned(&peer_label("From", from))
     }
 
     pub(crate) fn record_send_failure(&self, to: NodeId) {

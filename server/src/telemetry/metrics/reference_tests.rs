@@ -42,8 +42,8 @@ fn exposition() -> String {
     let (peers, id) = (&metrics.peers, NodeId(1));
     peers.set_known(id, id, true);
     peers.set_active(id, id, false);
-    peers.record_sent(id, 1);
-    peers.record_received(id, 1);
+    peers.sent_bytes(id).inc();
+    peers.received_bytes(id).inc();
     peers.record_send_failure(id);
     peers.record_malformed(id);
     peers.record_round_trip(id, Duration::ZERO);
