@@ -8,9 +8,10 @@ use holdfast_tests::member::Product;
 use holdfast_tests::requests;
 use holdfast_tests::watch_session::{WatchSession, watch};
 use proto::authpb::Permission;
+use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{
-    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest, LeaseTimeToLiveRequest, RangeRequest,
-    SnapshotRequest,
+    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest, CompactionRequest,
+    LeaseTimeToLiveRequest, RangeRequest, SnapshotRequest,
 };
 use proto::v3lockpb::{LockRequest, UnlockRequest};
 use tokio::task::JoinSet;
@@ -39,11 +40,16 @@ enum Feature {
     LeaseKeys,
     Hash,
     Snapshot,
+    Newest,
+    Replay,
+    Connect,
+    Revoke,
+    Compaction,
     LargePut,
 }
 
-/// The last one fills the store, which would change the others.
-const FEATURES: [(&str, Feature); 10] = [
+/// The last two remove the history and fill the store, which would change the others.
+const FEATURES: [(&str, Feature); 15] = [
     ("5,000 streams resume, a key each", Feature::ResumedKeys),
     ("5,000 streams resume, a prefix each", Feature::ResumedPrefixes),
     ("list of 100,000, keys only", Feature::KeysOnly),
@@ -53,6 +59,11 @@ const FEATURES: [(&str, Feature); 10] = [
     ("time to live, with 20,000 keys", Feature::LeaseKeys),
     ("hash of the history", Feature::Hash),
     ("snapshot", Feature::Snapshot),
+    ("newest 10 of 100,000", Feature::Newest),
+    ("100,000 past events to one watcher", Feature::Replay),
+    ("connect and get", Feature::Connect),
+    ("attach 1,000 keys and revoke", Feature::Revoke),
+    ("write 100,000 and compact", Feature::Compaction),
     ("put 1 MB", Feature::LargePut),
 ];
 
@@ -93,6 +104,19 @@ pub(crate) async fn run(options: &Options) {
     }
 }
 
+/// Writes keys, each with its lease, in transactions.
+async fn put_all(client: &Client, keys: impl Iterator<Item = (String, i64)>) {
+    for batch in Vec::from_iter(keys).chunks(100) {
+        let put = |(key, lease): &(String, i64)| {
+            let mut put = requests::put(key.clone(), "value");
+            put.lease = *lease;
+            requests::op(proto::etcdserverpb::request_op::Request::RequestPut(put))
+        };
+        let txn = requests::txn(batch.iter().map(put).collect());
+        client.txn(txn).await.expect("a transaction");
+    }
+}
+
 impl Store {
     async fn fill(product: Product, size: usize) -> Store {
         let flags = ["--quota-backend-bytes=17179869184", "--log-level=error"];
@@ -109,15 +133,7 @@ impl Store {
         let leased = (0..LEASED_KEYS).map(|number| (format!("/leased/{number}"), LEASE));
         // The change of its own key shows that a stream has caught up.
         let watched = (0..STREAMS).map(|number| (format!("/clients/{number}/key"), 0));
-        for batch in Vec::from_iter(leased.chain(watched)).chunks(100) {
-            let put = |(key, lease): &(String, i64)| {
-                let mut put = requests::put(key.clone(), "value");
-                put.lease = *lease;
-                requests::op(proto::etcdserverpb::request_op::Request::RequestPut(put))
-            };
-            let txn = requests::txn(batch.iter().map(put).collect());
-            client.txn(txn).await.expect("a transaction");
-        }
+        put_all(&client, leased.chain(watched)).await;
         Store {
             cluster,
             client,
@@ -170,6 +186,37 @@ impl Store {
             Feature::Snapshot => {
                 let mut chunks = client.maintenance.snapshot(SnapshotRequest {}).await.expect("a stream");
                 while chunks.get_mut().message().await.expect("a chunk").is_some() {}
+            }
+            Feature::Newest => {
+                let request = RangeRequest {
+                    sort_order: SortOrder::Descend.into(),
+                    sort_target: SortTarget::Mod.into(),
+                    limit: 10,
+                    ..pods
+                };
+                assert_eq!(client.range(request).await.expect("a list").kvs.len(), 10);
+            }
+            Feature::Replay => {
+                let mut session =
+                    WatchSession::open(&client, watch("/registry/", "/registry0", self.old_revision + 1)).await;
+                let mut events = 0;
+                while events < KEYS {
+                    events += session.next_within(CALL_TIMEOUT).await.expect("events").events.len() as u64;
+                }
+            }
+            Feature::Connect => assert!(self.cluster.members[0].client().value_of("/leased/0").await.is_some()),
+            Feature::Revoke => {
+                let lease = client.grant_lease(0, 600).await.expect("a lease").id;
+                put_all(&client, (0..1_000).map(|number| (format!("/revoked/{number}"), lease))).await;
+                client.revoke_lease(lease).await.expect("revoked");
+            }
+            Feature::Compaction => {
+                bulk::fill(self.cluster.leader().await, KEYS, KEYS, VALUE_BYTES).await;
+                let request = CompactionRequest {
+                    revision: client.status().await.header.expect("a header").revision,
+                    physical: true,
+                };
+                client.kv.compact(request).await.expect("a compaction");
             }
             Feature::LargePut => drop(client.put("/large", vec![b'v'; 1_000_000]).await.expect("a put")),
         }
