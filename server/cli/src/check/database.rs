@@ -5,9 +5,8 @@ use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 
-use bytes::Bytes;
 use foldhash::HashMap;
-use mvcc::{CHECKSUM_BUCKET, ChangePosition, ChecksumReport, KeyValue, LeaseId, RecordKey, Revision};
+use mvcc::{CHECKSUM_BUCKET, ChangePosition, ChecksumReport, LeaseId, RecordFields, RecordKey, Revision};
 use prost::Message;
 use proto::leasepb;
 use state_machine::{StateMachine, StateMachineError, schema};
@@ -292,7 +291,7 @@ impl HistoryChecker {
                 return Err(location.damaged(key, &shown, "it is not a revision"));
             };
             self.reached = at.position;
-            self.check_next(at, record.to_shared()).map_err(|error| {
+            self.check_next(at, record.bytes()).map_err(|error| {
                 let shown = format!("revision {}{}", at.position, error.key);
                 location.damaged(key, &shown, &error.what)
             })?;
@@ -300,22 +299,22 @@ impl HistoryChecker {
         Ok(())
     }
 
-    fn check_next(&mut self, at: RecordKey, record: Bytes) -> Result<(), RecordError> {
+    fn check_next(&mut self, at: RecordKey, record: &[u8]) -> Result<(), RecordError> {
         self.records += 1;
         if record.is_empty() && !at.tombstone {
             self.was_bumped = true;
             return Ok(());
         }
-        let pair = KeyValue::decode(record).map_err(|malformed| RecordError {
+        let pair = RecordFields::decode(record).map_err(|malformed| RecordError {
             key: String::new(),
             what: malformed.to_string(),
         })?;
-        if !self.covers(pair.key()) {
+        if !self.covers(pair.key) {
             return Ok(());
         }
-        let before = self.keys.get_mut(pair.key());
+        let before = self.keys.get_mut(pair.key);
         check_record(at, &pair, before.as_deref()).map_err(|what| RecordError {
-            key: format!(" of key {}", display_key(pair.key())),
+            key: format!(" of key {}", display_key(pair.key)),
             what,
         })?;
         let metadata = KeyMetadata {
@@ -326,7 +325,7 @@ impl HistoryChecker {
         };
         match before {
             Some(before) => *before = metadata,
-            None => _ = self.keys.insert(pair.key().into(), metadata),
+            None => _ = self.keys.insert(pair.key.into(), metadata),
         }
         Ok(())
     }
@@ -383,9 +382,9 @@ struct RecordError {
 
 /// Checks a record against its revision and against the previous record of the key. If the previous record was
 /// compacted, any plausible version and create revision are accepted.
-fn check_record(at: RecordKey, pair: &KeyValue, before: Option<&KeyMetadata>) -> Result<(), String> {
+fn check_record(at: RecordKey, pair: &RecordFields<'_>, before: Option<&KeyMetadata>) -> Result<(), String> {
     let ChangePosition { revision, .. } = at.position;
-    if pair.key().is_empty() {
+    if pair.key.is_empty() {
         return Err("it has no key".to_owned());
     }
     if at.tombstone {
@@ -433,6 +432,7 @@ fn display_key(key: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
 
     fn live(revision: i64) -> RecordKey {
         RecordKey::live(ChangePosition::first(Revision(revision)))

@@ -192,18 +192,24 @@ impl NewRecord {
 
 /// The fields of a record.
 #[derive(Default)]
-pub(crate) struct RecordFields<'a> {
-    pub(crate) key: &'a [u8],
-    pub(crate) value: &'a [u8],
-    pub(crate) create_revision: Revision,
-    pub(crate) mod_revision: Revision,
-    pub(crate) version: i64,
-    pub(crate) lease: Option<LeaseId>,
+pub struct RecordFields<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// The value.
+    pub value: &'a [u8],
+    /// See [`KeyValue::create_revision`].
+    pub create_revision: Revision,
+    /// See [`KeyValue::mod_revision`].
+    pub mod_revision: Revision,
+    /// See [`KeyValue::version`].
+    pub version: i64,
+    /// See [`KeyValue::lease`].
+    pub lease: Option<LeaseId>,
 }
 
 impl<'a> RecordFields<'a> {
     /// Decodes a record in place; see [`KeyValue::decode`].
-    pub(crate) fn decode(record: &'a [u8]) -> Result<RecordFields<'a>, MalformedRecord> {
+    pub fn decode(record: &'a [u8]) -> Result<RecordFields<'a>, MalformedRecord> {
         let mut fields = RecordFields::default();
         if u32::try_from(record.len()).is_err() {
             return Err(MalformedRecord("the record is longer than 4 GiB"));

@@ -39,7 +39,12 @@ impl View {
         let floor = self
             .state
             .resolve_revision(Some(floor.min(self.revision())), self.revision())?;
-        Ok(self.scrub_step(revisions, floor, bytes_max)?)
+        let mut hash = 0;
+        let last = self.scrub_step(revisions, floor, bytes_max, |at, record| {
+            let (key, length) = at.encode();
+            hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, &key[..length]), record);
+        })?;
+        Ok(ScrubStep { hash, last })
     }
 
     /// Checks that no record after the last compaction is missing, and that the index knows their keys.
@@ -48,7 +53,7 @@ impl View {
     /// If the store is damaged.
     pub fn check_history(&self) -> Result<(), MvccError> {
         let floor = self.history_floor();
-        self.scrub_step(floor.next()..=self.revision(), floor, usize::MAX)
+        self.scrub_step(floor.next()..=self.revision(), floor, usize::MAX, |_, _| ())
             .map(drop)
     }
 
@@ -57,15 +62,17 @@ impl View {
         self.compact_revision().unwrap_or(Revision::FIRST).max(Revision::FIRST)
     }
 
+    /// Passes the records that members compare to `visit`. Returns the last revision that it has covered.
     fn scrub_step(
         &self,
         revisions: RangeInclusive<Revision>,
         floor: Revision,
         bytes_max: usize,
-    ) -> Result<ScrubStep, MvccError> {
+        mut visit: impl FnMut(RecordKey, &[u8]),
+    ) -> Result<Revision, MvccError> {
         let (first, last) = revisions.into_inner();
         let mut previous = ChangePosition::first(Revision(first.0.saturating_sub(1)));
-        let (mut hash, mut bytes) = (0, 0);
+        let mut bytes = 0;
         for entry in self.state.records_from(ChangePosition::first(first))? {
             let (at, record) = entry?;
             let (position, record) = (at.position, record.bytes());
@@ -73,25 +80,20 @@ impl View {
                 break;
             }
             if bytes > bytes_max && position.revision > previous.revision {
-                return Ok(ScrubStep {
-                    hash,
-                    last: previous.revision,
-                });
+                return Ok(previous.revision);
             }
             self.check_sequence(previous, position)?;
             previous = position;
             bytes += RECORD_COST_BYTES + record.len();
             if self.check_record(at, record, floor)? {
-                let (key, length) = at.encode();
-                hash = crc32c::crc32c_append(hash, &key[..length]);
-                hash = crc32c::crc32c_append(hash, record);
+                visit(at, record);
             }
         }
         let end = last.min(self.revision());
         if previous.revision < end {
             self.check_sequence(previous, ChangePosition::first(end.next()))?;
         }
-        Ok(ScrubStep { hash, last })
+        Ok(last)
     }
 
     /// Checks that a record at `position` may directly follow one at `previous`.
