@@ -84,6 +84,12 @@ fn corrupt_backup_fails_drill_and_is_marked_invalid() {
     assert_eq!(host.names(), [older.clone(), newer.clone()]);
     host.backup("drill", &[]).expect(0);
     assert_eq!(host.drill_verdict()["backup"], **older);
+
+    // A repaired backup counts again once it has passed a verification.
+    flip_bit(&host.backups().join(newer).join("snapshot.db"));
+    host.backup("verify", &[newer]).expect(0);
+    host.backup("drill", &[]).expect(0);
+    assert_eq!(host.drill_verdict()["backup"], **newer);
 }
 
 #[test]

@@ -45,7 +45,7 @@ pub(crate) struct VerifiedBackup {
 }
 
 /// Reads a backup completely, compares every hash, and opens it as a restore would. A damaged backup is marked and no
-/// longer counts as verified.
+/// longer counts as verified, until it passes again.
 ///
 /// # Errors
 /// When the backup is damaged, or could not be examined.
@@ -57,7 +57,11 @@ pub(crate) fn verify(
 ) -> Result<VerifiedBackup, BackupError> {
     let path = dir.join(name);
     let damage = match verify_files(&path, tool, deadline)? {
-        Ok(verified) => return Ok(verified),
+        Ok(verified) => {
+            // Somebody may have put good files back. On a read-only disk the mark stays, which harms no backup.
+            let _ = std::fs::remove_file(path.join(DAMAGED));
+            return Ok(verified);
+        }
         Err(damage) => damage.to_string(),
     };
     write_private(&path.join(DAMAGED), &format!("{damage}\n"))?;
