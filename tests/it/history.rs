@@ -77,6 +77,8 @@ async fn history_lists_all_changes_and_compaction_point(product: Product) {
     assert_contains(&output, "  version 1  other\n");
     let error = run_tool(&member, &["undo", "a", "--to-revision", "3"]).failure(1);
     assert_contains(&error, "revision 3 was compacted");
+    let error = run_tool(&member, &["history", "a", "--since-revision", "99"]).failure(1);
+    assert_contains(&error, "revision 99 is in the future");
     // A key that never existed has a history, too.
     let output = run_tool(&member, &["history", "nothing"]).success();
     assert!(

@@ -112,6 +112,8 @@ pub(super) struct Connection {
     pub(super) endpoint: String,
     pub(super) channel: Channel,
     pub(super) is_tls: bool,
+    /// Whether the member has responded, which rules out wrong TLS settings.
+    pub(super) has_responded: bool,
     /// Says that the client's certificate has expired, if it has.
     expiry: Option<String>,
     token: Option<AsciiMetadataValue>,
@@ -258,6 +260,7 @@ impl ClientArguments {
             endpoint: endpoint.to_owned(),
             channel,
             is_tls,
+            has_responded: false,
             expiry,
             token: None,
         })
@@ -392,6 +395,10 @@ impl Connection {
             Some(cause) if error_chain(cause).contains("timed out") => format!(
                 "{endpoint} failed to {action}: it stopped responding, and the connection timed out; it may be paused, \
                  overloaded or unreachable"
+            ),
+            Some(cause) if self.has_responded => format!(
+                "{endpoint} failed to {action}: the connection was lost; the member may have stopped ({})",
+                error_chain(cause)
             ),
             // The connection failed before the member responded.
             Some(cause) if self.is_tls => format!(

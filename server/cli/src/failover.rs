@@ -160,7 +160,10 @@ impl ClientArguments {
                 Err(status) => ("authenticate", status),
                 Ok(()) => match probe(&connection, key, consistency).await {
                     Err(status) if !accepts_error || status.source().is_some() => ("serve requests", status),
-                    _ => return Ok(Some(connection)),
+                    _ => {
+                        connection.has_responded = true;
+                        return Ok(Some(connection));
+                    }
                 },
             };
             // The deadline may pass while the member is asked for a better cause.

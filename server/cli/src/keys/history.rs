@@ -17,7 +17,7 @@ use super::{KeySelector, display, resolve_revision, watch_history};
 use crate::client::{ClientArguments, Connection, block_on};
 use crate::kv::output::JsonObject;
 use crate::output_format::{TextOrJson, pluralize};
-use crate::{ToolExit, time_format};
+use crate::{CommandError, ToolExit, time_format};
 
 /// Show the past versions of keys.
 ///
@@ -85,6 +85,11 @@ async fn print_history(arguments: &Arguments) -> Result<(), ToolExit> {
         }
     };
 
+    if since > bounds.newest {
+        let (endpoint, newest) = (&connection.endpoint, bounds.newest);
+        let text = format!("revision {since} is in the future: {endpoint} is at revision {newest}");
+        return Err(CommandError::environment(text).into());
+    }
     let may_be_prefix = count == 0 || arguments.name.as_bytes().ends_with(b"/");
     if !arguments.prefix && may_be_prefix && is_prefix(&connection, &arguments.name).await {
         let key = display::key(arguments.name.as_bytes());
