@@ -22,10 +22,11 @@ use crate::telemetry::metrics::Metrics;
 
 /// `apply_thread` delivers at most this many changes itself.
 const INLINE_CHANGES_MAX: usize = 4;
-/// A delivery takes longer than this only if it reaches many streams, or reads the disk. For each such period,
-/// `apply_thread` leaves the next [`HANDOVERS_PER_DELAY`] deliveries to the thread. So few writes wait for one.
+/// A delivery to many watchers is cheaper in the thread, which merges those of several writes. One that takes long has
+/// read the disk. For each multiple of these limits, the next [`HANDOVERS_PER_EXCESS`] deliveries are left to the thread.
+const INLINE_EVENTS_MAX: usize = 32;
 const INLINE_TIME_MAX: Duration = Duration::from_micros(200);
-const HANDOVERS_PER_DELAY: u32 = 100;
+const HANDOVERS_PER_EXCESS: u32 = 100;
 
 /// The watchers of the member, and the thread that delivers to them.
 pub(crate) struct WatchHub {
@@ -64,7 +65,7 @@ impl WatchHub {
     }
 
     /// Passes on the changes that were applied; never waits for a watcher. The caller delivers a few changes itself,
-    /// unless a recent delivery was slow.
+    /// unless a recent delivery was large or slow.
     pub(crate) fn publish(&self, view: View, changes: Vec<RevisionEvents>) {
         let is_small = changes.iter().map(|changed| changed.events.len()).sum::<usize>() <= INLINE_CHANGES_MAX;
         let handed_over = (self.handovers_due).try_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1));
@@ -73,11 +74,12 @@ impl WatchHub {
         }
         let started = clock::monotonic();
         if let Some(stats) = self.watchers.publish_and_deliver(view, changes) {
-            self.report(stats);
-            let slowness = (clock::monotonic() - started).as_nanos() / INLINE_TIME_MAX.as_nanos();
-            let handovers = u32::try_from(slowness)
+            let took = clock::monotonic() - started;
+            let excess = (took.as_nanos() / INLINE_TIME_MAX.as_nanos()).max((stats.events / INLINE_EVENTS_MAX) as u128);
+            let handovers = u32::try_from(excess)
                 .unwrap_or(u32::MAX)
-                .saturating_mul(HANDOVERS_PER_DELAY);
+                .saturating_mul(HANDOVERS_PER_EXCESS);
+            self.report(stats);
             self.handovers_due.store(handovers, Ordering::Relaxed);
         }
     }
