@@ -465,7 +465,7 @@ mod tests {
     fn check_part(records: &[(RecordKey, Bytes)], mut history: HistoryChecker) -> Result<(), String> {
         for (at, record) in records {
             history
-                .check_next(*at, record.clone())
+                .check_next(*at, record)
                 .map_err(|error| format!("{}{}: {}", at.position, error.key, error.what))?;
         }
         Ok(())
