@@ -7,8 +7,9 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 
+use super::Remedy;
 use super::evidence::JudgedClaim;
-use crate::command::{CommandError, ErrorKind, Hint, ShellCommand, shell_command};
+use crate::command::{CommandError, ErrorKind, Hint, ShellCommand};
 use crate::exit_code::Exit;
 
 /// A cause precedes its consequences, and otherwise the more urgent state comes first. Scripts read the names.
@@ -107,119 +108,6 @@ impl State {
     }
 }
 
-/// The least drastic way to end a finding.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Remedy {
-    pub(crate) command: ShellCommand,
-    /// The hosts on each of which the command must run. Empty for the place where the diagnosis was made.
-    pub(crate) run_on: Vec<String>,
-    /// What a person must do first, such as "free some space".
-    pub(crate) action: Option<String>,
-    /// Any other qualification, such as "to see what it lacks".
-    pub(super) note: Option<String>,
-    /// For the cases in which the command is not the right one.
-    pub(crate) alternatives: Vec<Hint>,
-    edit: Option<Edit>,
-}
-
-/// How a remedy involves the settings.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Edit {
-    /// The action ends with a change of the settings.
-    Needed,
-    /// The remedy puts in force what somebody has changed on the host.
-    Made,
-}
-
-impl Remedy {
-    pub(super) fn run(command: ShellCommand) -> Remedy {
-        Remedy {
-            command,
-            run_on: Vec::new(),
-            action: None,
-            note: None,
-            alternatives: Vec::new(),
-            edit: None,
-        }
-    }
-
-    pub(super) fn on(mut self, hosts: &[impl AsRef<str>]) -> Remedy {
-        self.run_on = hosts.iter().map(|host| host.as_ref().to_owned()).collect();
-        self
-    }
-
-    pub(super) fn after(mut self, action: impl Into<String>) -> Remedy {
-        self.action = Some(action.into());
-        self
-    }
-
-    /// Like [`Remedy::after`], for an action that ends with a change of the settings.
-    pub(super) fn after_edit(mut self, action: impl Into<String>) -> Remedy {
-        self.edit = Some(Edit::Needed);
-        self.after(action)
-    }
-
-    pub(super) fn of_edit_on_host(mut self) -> Remedy {
-        self.edit = Some(Edit::Made);
-        self
-    }
-
-    /// The remedy for a cluster that is deployed from `file`, where an edit on a host would be drift. A command that only
-    /// restores a host's files remains, because it needs no other machine.
-    pub(super) fn for_cluster_file(self, file: &str) -> Remedy {
-        let deploy = shell_command!["provision", "deploy", file];
-        match self.edit {
-            None => self,
-            Some(Edit::Made) => Remedy::run(deploy.clone())
-                .after(format!("move that edit into the cluster's file {file}"))
-                .or(Hint::run("to discard the edit", deploy.args(["--overwrite-drift"]))),
-            Some(Edit::Needed) => {
-                let action = self.action.as_deref().unwrap_or_default();
-                let action = format!(
-                    "{} in the cluster's file {file}",
-                    action.trim_end_matches(" in provision.toml")
-                );
-                let appliers = [
-                    shell_command!["provision", "apply"],
-                    shell_command!["systemctl", "reload", "holdfast"],
-                ];
-                if !appliers.contains(&self.command) {
-                    return self.after(format!("{action} and deploy it"));
-                }
-                Remedy {
-                    alternatives: self.alternatives,
-                    ..Remedy::run(deploy).after(action)
-                }
-            }
-        }
-    }
-
-    pub(super) fn note(mut self, note: &str) -> Remedy {
-        self.note = Some(note.to_owned());
-        self
-    }
-
-    pub(super) fn or(mut self, alternative: Hint) -> Remedy {
-        self.alternatives.push(alternative);
-        self
-    }
-
-    /// Where or when to run the command, such as "on db-3".
-    pub(crate) fn when(&self) -> Option<String> {
-        let place = (!self.run_on.is_empty()).then(|| format!("on {}", list_words(&self.run_on)));
-        let action = self.action.as_ref().map(|action| format!("after you {action}"));
-        let parts: Vec<String> = [place, action, self.note.clone()].into_iter().flatten().collect();
-        (!parts.is_empty()).then(|| parts.join(", "))
-    }
-
-    pub(crate) fn next_line(&self) -> String {
-        match self.when() {
-            Some(when) => format!("Next, {when}: {}", self.command),
-            None => format!("Next: {}", self.command),
-        }
-    }
-}
-
 /// One thing that is wrong. It reads "CAUSE (DETAIL), so EFFECT".
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Finding {
@@ -276,7 +164,7 @@ impl Finding {
 
     /// Adds the hosts of `other` if it says the same about them. Returns whether it does.
     pub(super) fn merge(&mut self, other: &Finding) -> bool {
-        let has_same_remedy = self.remedy.command == other.remedy.command && self.remedy.action == other.remedy.action;
+        let has_same_remedy = self.remedy.step == other.remedy.step && self.remedy.action == other.remedy.action;
         if (self.state, &self.cause, &self.effect) != (other.state, &other.cause, &other.effect) || !has_same_remedy {
             return false;
         }
@@ -318,13 +206,10 @@ impl Finding {
 
     /// The error of a command that cannot continue because of this finding.
     pub(crate) fn error(&self, kind: ErrorKind) -> CommandError {
-        let next = Hint::run(
-            self.remedy.when().as_deref().unwrap_or("next"),
-            self.remedy.command.clone(),
-        );
+        let next = Hint::run(self.remedy.when().as_deref().unwrap_or("next"), self.remedy.command());
         CommandError::new(kind, self.summary())
             .hint(next)
-            .with_hints(self.remedy.alternatives.clone())
+            .with_hints(self.remedy.hints())
     }
 }
 
@@ -335,11 +220,11 @@ struct FindingJson<'a> {
     hosts: &'a [String],
     cause: String,
     effect: &'a str,
-    command: &'a ShellCommand,
+    command: ShellCommand,
     when: Option<String>,
     run_on: &'a [String],
     action: Option<&'a str>,
-    alternatives: &'a [Hint],
+    alternatives: Vec<Hint>,
 }
 
 impl Serialize for Finding {
@@ -350,11 +235,11 @@ impl Serialize for Finding {
             hosts: &self.hosts,
             cause: self.cause(),
             effect: &self.effect,
-            command: &self.remedy.command,
+            command: self.remedy.command(),
             when: self.remedy.when(),
             run_on: &self.remedy.run_on,
             action: self.remedy.action.as_deref(),
-            alternatives: &self.remedy.alternatives,
+            alternatives: self.remedy.hints(),
         };
         json.serialize(serializer)
     }
@@ -447,7 +332,7 @@ impl Diagnosis {
         let mut lines = vec![self.sentence()];
         if let Some(Finding { remedy, .. }) = self.findings.first() {
             lines.push(remedy.next_line());
-            lines.extend(remedy.alternatives.iter().map(|hint| format!("  {hint}")));
+            lines.extend(remedy.hints().iter().map(|hint| format!("  {hint}")));
         }
         lines.join("\n")
     }
@@ -463,7 +348,7 @@ impl Diagnosis {
         DiagnosisJson {
             state: first.map_or(OverallState::Healthy, |first| OverallState::Finding(first.state)),
             sentence: self.sentence(),
-            command: first.map(|first| first.remedy.command.clone()),
+            command: first.map(|first| first.remedy.command()),
             findings: self.findings.clone(),
             claims: self.claims.clone(),
         }

@@ -5,6 +5,7 @@
 //! 2. A [`Situation`] combines the reports of one host or of all.
 //! 3. [`Situation::diagnose`] turns them into findings, without I/O.
 
+mod advice;
 mod disk_loss;
 pub(crate) mod evidence;
 mod finding;
@@ -15,8 +16,10 @@ mod situation;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub(crate) use advice::Remedy;
+use advice::{Look, Permits, Step};
 pub(crate) use disk_loss::DiskLoss;
-pub(crate) use finding::{Diagnosis, DiagnosisJson, Finding, Remedy, State};
+pub(crate) use finding::{Diagnosis, DiagnosisJson, Finding, State};
 pub(crate) use gather::{ObservedPeer, Observer, Scope, observe_peer};
 pub(crate) use observation::{BackupAge, Condition, MemberState, Observation, Peer};
 pub(crate) use situation::{Deployed, Member, Situation};

@@ -204,7 +204,7 @@ fn silence_is_neither_a_loss_nor_health() {
                     first.summary().contains(&reason.with("an error").to_string()),
                     "{first:?}"
                 );
-                assert_eq!(first.remedy.command.words()[1], "status");
+                assert_eq!(first.remedy.command().words()[1], "status");
             }
         }
     }
@@ -569,9 +569,9 @@ fn host_of_another_release_is_never_taken_for_lost() {
                         State::DataLost | State::QuorumLost | State::MemberUnusable
                     );
                     let is_harmless =
-                        ["status", "check", "start"].contains(&finding.remedy.command.words()[1].as_str());
+                        ["status", "check", "start"].contains(&finding.remedy.command().words()[1].as_str());
                     assert!(
-                        !is_loss && is_harmless && finding.remedy.alternatives.is_empty(),
+                        !is_loss && is_harmless && finding.remedy.hints().is_empty(),
                         "{finding:?}"
                     );
                 }
@@ -715,7 +715,7 @@ fn refuted_claim_of_a_serving_member_is_never_met_with_a_restart() {
             (claims_in_doubt(&diagnosis), diagnosis.exit()),
             (vec![claim], Exit::Unhealthy)
         );
-        assert_eq!(diagnosis.findings[0].remedy.command.words().join(" "), command);
+        assert_eq!(diagnosis.findings[0].remedy.command().words().join(" "), command);
     }
 }
 

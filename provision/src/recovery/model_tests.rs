@@ -720,7 +720,7 @@ impl World {
             let diagnosis = self.situation().diagnose();
             if let Some(finding) = diagnosis.findings.first() {
                 self.seen.insert(format!("{:?}", finding.state));
-                if finding.remedy.command.to_string() == "provision recover --cluster c.toml" {
+                if finding.remedy.command().to_string() == "provision recover --cluster c.toml" {
                     self.recover(usize::MAX);
                 }
             }

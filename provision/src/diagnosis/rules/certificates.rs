@@ -2,10 +2,9 @@
 
 use crate::client::net::Reason;
 use crate::command::guard::Consent;
-use crate::command::{Hint, shell_command};
 use crate::config::{HttpUrl, exposure, quorum};
 use crate::diagnosis::observation::{Certificate, Observed, Renewal, Validity};
-use crate::diagnosis::{Finding, Member, Observation, Remedy, Situation, State};
+use crate::diagnosis::{Finding, Look, Member, Observation, Permits, Remedy, Situation, State, Step};
 use crate::pki::{LostCa, is_overdue};
 
 impl Observation {
@@ -78,7 +77,7 @@ impl Situation {
             findings.push(finding(State::CertificateExpiring, cause, effect, remedy).detail(error));
         }
         if let Some(rotation) = &observation.extended.rotation {
-            let remedy = Remedy::run(self.with_file(shell_command!["provision", "pki", "rotate-ca"]));
+            let remedy = Remedy::new(Step::RotateCa(self.file.clone()));
             findings.push(
                 finding(
                     State::Notice,
@@ -90,9 +89,9 @@ impl Situation {
             );
         }
         if let Some(url) = &observation.settings.open_listener {
-            let remedy = Remedy::run(shell_command!["provision", "apply"])
+            let remedy = Remedy::new(Step::APPLY)
                 .after_edit(exposure::TO_CLOSE)
-                .or(Hint::text(exposure::TO_LEAVE_OPEN));
+                .hint(exposure::TO_LEAVE_OPEN);
             findings.push(if url.parse().is_ok_and(|url: HttpUrl| url.is_loopback()) {
                 let cause = "the store is open to local accounts";
                 finding(State::Notice, cause, "each of them can write to it", remedy)
@@ -129,8 +128,8 @@ impl Situation {
             (State::Notice, "the CA depends on the other hosts")
         };
         let remedy = match &self.file {
-            Some(file) => Remedy::run(shell_command!["provision", "deploy", file]),
-            None => Remedy::run(shell_command!["provision", "pki", "renew"]).on(&[member]),
+            Some(file) => Remedy::new(Step::deploy(file)),
+            None => Remedy::new(Step::RenewCertificates { all: false }).on(&[member]),
         };
         Some(Finding::on(
             &member.name,
@@ -145,28 +144,26 @@ impl Situation {
     fn client_certificate(&self, observation: &Observation, validity: Validity) -> (&str, &str, Remedy) {
         if observation.unix_seconds.cast_signed() <= validity.not_after {
             let renew = self.check_again_after("renew it on the client's host, with provision pki renew-client");
-            let issue = Hint::text("if that command does not manage the certificate, issue a new one");
+            let issue = "if that command does not manage the certificate, issue a new one";
             return (
                 "a client uses a certificate that expires",
                 "it will be unable to connect",
-                renew.or(issue),
+                renew.hint(issue),
             );
         }
 
         // A renewal authenticates with the certificate, so the new files must come from the CA's side.
         let copy = "to get new files that you then copy to the client's host";
         let remedy = match &self.file {
-            Some(file) => Remedy::run(shell_command!["provision", "deploy", file]).note(copy),
-            None if self.members.len() == 1 && self.cluster_file().is_none() => {
-                Remedy::run(shell_command!["provision", "apply"]).note(copy)
-            }
+            Some(file) => Remedy::new(Step::deploy(file)).note(copy),
+            None if self.members.len() == 1 && self.cluster_file().is_none() => Remedy::new(Step::APPLY).note(copy),
             None => self.check_again_after(format!("{}, {copy}", self.deploy_again())),
         };
-        let issue = Hint::text("if the client is not in [[clients]], issue a new certificate as you did the first");
+        let issue = "if the client is not in [[clients]], issue a new certificate as you did the first";
         (
             "a client's certificate has expired",
             "its new connections fail",
-            remedy.or(issue),
+            remedy.hint(issue),
         )
     }
 
@@ -188,7 +185,7 @@ impl Situation {
                 format!("{}: {}", file.path, file.problem.as_ref()?),
             ),
             Ok(Ok(_)) => {
-                let remedy = Remedy::run(shell_command!["provision", "pki", "status"]).on(&[member]);
+                let remedy = Remedy::look(Look::Certificates).on(&[member]);
                 let finding = Finding::on(
                     &member.name,
                     State::Notice,
@@ -221,9 +218,9 @@ impl Situation {
         // One command for all hosts, if any of them cannot renew by itself.
         let mut remedy = match file.renewal {
             Renewal::Operator => self.check_again_after("install new files"),
-            Renewal::Rotation => Remedy::run(self.with_file(shell_command!["provision", "pki", "rotate-ca"])),
+            Renewal::Rotation => Remedy::new(Step::RotateCa(self.file.clone())),
             _ if self.observations().any(cannot_renew) => self.reissue(),
-            _ => Remedy::run(shell_command!["provision", "pki", "renew"]).on(&[member]),
+            _ => Remedy::new(Step::RenewCertificates { all: false }).on(&[member]),
         };
         if is_rejected && remedy.action.is_none() {
             remedy = remedy.after("put the cluster's ca.crt back, if it was replaced");
@@ -237,7 +234,7 @@ impl Situation {
             return;
         };
         for finding in findings {
-            if finding.remedy.command == shell_command!["provision", "apply"] && finding.remedy.action.is_none() {
+            if finding.remedy.step == Step::APPLY && finding.remedy.action.is_none() {
                 finding.remedy = remedy_for_lost_ca(lost);
             }
         }
@@ -246,32 +243,31 @@ impl Situation {
     /// A deployment brings certificates to a host over SSH, and the CA's key.
     fn reissue(&self) -> Remedy {
         if let Some(file) = &self.file {
-            return Remedy::run(shell_command!["provision", "deploy", file]);
+            return Remedy::new(Step::deploy(file));
         }
         if let Some(lost) = self.observations().find_map(|observation| observation.lost_ca.as_ref()) {
             return remedy_for_lost_ca(lost);
         }
-        self.check_again_after(self.deploy_again()).or(Hint::run(
+        self.check_again_after(self.deploy_again()).or(
             "without such a file, this says what is needed",
-            shell_command!["provision", "pki", "renew"],
-        ))
+            Step::RenewCertificates { all: false },
+        )
     }
 }
 
 fn remedy_for_lost_ca(lost: &LostCa) -> Remedy {
-    let apply = shell_command!["provision", "apply"];
-    let replace = apply.clone().args(Consent::NewCa(lost.cluster.clone()).flag());
+    let replace = Step::Apply(Permits::consenting([Consent::NewCa(lost.cluster.clone())]));
     let step = if lost.has_bundle {
         format!("move {} aside, and run", lost.dir)
     } else {
         "run".to_owned()
     };
-    Remedy::run(apply)
+    Remedy::new(Step::APPLY)
         .after(format!("put a copy of {} back", lost.key))
-        .or(Hint::run(
+        .or(
             format!("for a new CA, with which all clients need new files, {step}"),
             replace,
-        ))
+        )
 }
 
 /// The signing host accepts only a host with valid certificates.

@@ -7,10 +7,11 @@ use provision_base::text::list_words;
 use super::server::{access_remedy, with_log_lines};
 use super::server_log;
 use crate::applications::{AccessRules, ManagedUser, WantedAccess, compare_access, implied_users};
-use crate::command::{Hint, ShellCommand, shell_command};
 use crate::diagnosis::evidence::{Access, Claim, Evidence, JudgedClaim, Verdict};
 use crate::diagnosis::observation::{Cure, Drift, Observed};
-use crate::diagnosis::{BackupAge, Diagnosis, Finding, Member, Observation, Remedy, Situation, State};
+use crate::diagnosis::{
+    BackupAge, Diagnosis, Finding, Look, Member, Observation, Permits, Remedy, Situation, State, Step,
+};
 
 /// A server that has crashed this often within the window is in a crash loop. Fewer crashes may have separate causes.
 const CRASHES_MIN: usize = 3;
@@ -210,7 +211,7 @@ impl Situation {
                     Gap::UntriedDropIn(_) => {
                         self.check_again_after("check that drop-in, or wait for the next planned restart")
                     }
-                    Gap::NoBackupHere => Remedy::run(shell_command!["systemctl", "start", "holdfast-backup"]),
+                    Gap::NoBackupHere => Remedy::new(Step::start_unit("holdfast-backup")),
                 };
                 let effect = format!("it is unknown whether {}", claim.statement());
                 let finding = Finding::on(&member.name, State::Unproven, "evidence is missing", &effect, remedy);
@@ -226,7 +227,7 @@ impl Situation {
         let (observation, access) = self
             .evidence()
             .find_map(|(_, observation, evidence)| Some((observation, evidence.access.as_ref().ok()?)))?;
-        let (wanted, command) = self.wanted_users(observation, access);
+        let (wanted, file) = self.wanted_users(observation, access);
 
         let rules = AccessRules {
             requires_users: access.requires_users || (!wanted.is_empty() && !access.has_plain_port),
@@ -239,21 +240,23 @@ impl Situation {
         let (detail, remedy) = match compare_access(&access.state, &wanted_access, &access.connecting) {
             Ok((changes, losses)) => {
                 let detail = format!("the first missing step is to {}", changes.first()?);
-                let flags = losses.iter().flat_map(|loss| loss.consent.flag());
-                let remedy = match command {
-                    Ok(command) if losses.is_empty() => Remedy::run(command),
-                    Ok(command) => Remedy::run(command.args(flags))
-                        .after("check that no application needs more access than [[clients]] gives it"),
+                let permits = Permits::consenting(losses.iter().map(|loss| loss.consent.clone()));
+                let step = file.map(|file| match file {
+                    Some(file) => Step::Deploy(file.to_owned(), permits),
+                    None => Step::Apply(permits),
+                });
+                let remedy = match step {
+                    Ok(step) if losses.is_empty() => Remedy::new(step),
+                    Ok(step) => {
+                        Remedy::new(step).after("check that no application needs more access than [[clients]] gives it")
+                    }
                     Err(action) => self.check_again_after(action),
                 };
                 (detail, remedy)
             }
             Err(refusal) => {
                 let remedy = self.check_again_after("correct that, and apply [[clients]] again");
-                (
-                    refusal.to_string(),
-                    refusal.hints().iter().cloned().fold(remedy, Remedy::or),
-                )
+                (refusal.to_string(), remedy.hints_of(&refusal))
             }
         };
         let effect = if access.state.is_enabled {
@@ -269,27 +272,27 @@ impl Situation {
         Some(Finding::about(&self.members, State::AccessDiffers, cause, effect, remedy).detail(detail))
     }
 
-    /// The users that should exist, and the command that would change nothing else. Without such a command, the error
-    /// says what a person must do.
+    /// The users that should exist, and the cluster's file if `deploy` makes them, and not `apply`. If that command would
+    /// change more, the error says what a person must do.
     fn wanted_users(
         &self,
         observation: &Observation,
         access: &Access,
-    ) -> (Vec<ManagedUser>, Result<ShellCommand, &'static str>) {
+    ) -> (Vec<ManagedUser>, Result<Option<&str>, &'static str>) {
         if let (Some(file), Some(users)) = (&self.file, &self.deployed.users) {
-            return (users.clone(), Ok(shell_command!["provision", "deploy", file]));
+            return (users.clone(), Ok(Some(file)));
         }
         if access.configured.is_empty() && (access.deployed.is_some() || !access.state.managed.is_empty()) {
             let users = access.deployed.clone().unwrap_or_else(|| implied_users(&access.state));
             return (users, Err("deploy the cluster's file again"));
         }
         let is_harmless = |drift: &Drift| drift.describe().is_none() || drift.cure == Some(Cure::Apply);
-        let command = if observation.drift().is_some_and(is_harmless) {
-            Ok(shell_command!["provision", "apply"])
+        let file = if observation.drift().is_some_and(is_harmless) {
+            Ok(None)
         } else {
             Err("review and apply the other pending changes")
         };
-        (access.configured.clone(), command)
+        (access.configured.clone(), file)
     }
 
     /// The advice for a member that is down would interfere with the operation that has stopped it.
@@ -319,10 +322,10 @@ impl Situation {
 
     fn lost_address(&self, member: &Member, evidence: &Evidence) -> Option<Finding> {
         let address = evidence.access.as_ref().ok()?.lost_address?;
-        let remedy = self.check_again_after("give the host that address again").or(Hint::run(
+        let remedy = self.check_again_after("give the host that address again").or(
             "to keep the new address, give the applications their files again after",
-            shell_command!["provision", "apply"],
-        ));
+            Step::APPLY,
+        );
         let (cause, effect) = ("the address in the applications' files is gone", "they cannot connect");
         Some(Finding::on(&member.name, State::AccessDiffers, cause, effect, remedy).detail(address))
     }
@@ -346,7 +349,7 @@ impl Situation {
         if found.iter().any(|finding| Claim::Backups.is_refuted_by(finding.state)) {
             return None;
         }
-        let back_up = Remedy::run(self.with_file(shell_command!["provision", "backup", "create"]));
+        let back_up = Remedy::new(Step::BackUp(self.file.clone()));
         let (cause, effect) = (
             "the bucket has no backup of this store",
             "it would not survive the loss of the hosts",
@@ -387,7 +390,7 @@ fn stalled_writes(member: &Member, observation: &Observation, evidence: &Evidenc
         .response()
         .is_some_and(|response| response.slow_disk_bytes.is_some());
     let (cause, remedy) = if is_disk_slow {
-        let kernel_log = Remedy::run(shell_command!["journalctl", "-k"]).after("check the disk and its connection");
+        let kernel_log = Remedy::look(Look::KernelLog).after("check the disk and its connection");
         ("the disk does not complete writes", kernel_log)
     } else {
         let remedy = server_log().note("to look for the cause, which is unknown");
@@ -401,10 +404,9 @@ fn crash_loop(member: &Member, evidence: &Evidence) -> Option<Finding> {
     let Some(Ok(crashes @ CRASHES_MIN..)) = evidence.crashes else {
         return None;
     };
-    let remedy = server_log().note("to see what ends it").or(Hint::run(
-        "once the cause is corrected",
-        shell_command!["systemctl", "reset-failed", "holdfast"],
-    ));
+    let remedy = server_log()
+        .note("to see what ends it")
+        .or("once the cause is corrected", Step::ResetCrashCount);
     let (cause, effect) = ("the server keeps crashing", "its clients get errors each time");
     let finding = Finding::on(&member.name, State::CrashLoop, cause, effect, remedy.on(&[member]));
     Some(finding.detail(format!(

@@ -1,9 +1,8 @@
 //! A clock that is so wrong that certificates are rejected. A renewal would not help, so this finding replaces theirs.
 
-use crate::command::{Hint, shell_command};
 use crate::config::TimeSpan;
 use crate::diagnosis::observation::Validity;
-use crate::diagnosis::{Finding, Member, Observation, Situation, State};
+use crate::diagnosis::{Finding, Member, Observation, Situation, State, Step};
 
 /// The hosts report within minutes of each other.
 const REPORT_SPREAD_MAX: u64 = 3600;
@@ -31,13 +30,10 @@ impl Situation {
 
         let direction = if jump > 0 { "ahead of" } else { "behind" };
         let amount = TimeSpan::from_secs(jump.unsigned_abs() / 3600 * 3600);
-        let confirm = shell_command!["provision", "pki", "renew", "--all"];
+        let confirm = Step::RenewCertificates { all: true };
         let remedy = self
             .check_again_after("set the clock, and check the time service")
-            .or(Hint::run(
-                format!("if the clock of {} is right, run there", member.name),
-                confirm,
-            ));
+            .or(format!("if the clock of {} is right, run there", member.name), confirm);
         let finding = Finding::on(
             &member.name,
             State::ClockWrong,

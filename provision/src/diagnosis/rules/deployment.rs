@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use provision_base::text::list_words;
 
-use crate::command::shell_command;
-use crate::diagnosis::{BackupAge, Finding, Member, Remedy, Situation, State};
+use crate::diagnosis::{BackupAge, Finding, Look, Member, Remedy, Situation, State, Step};
 use crate::exit_code::Exit;
 
 impl Situation {
@@ -13,8 +12,8 @@ impl Situation {
         let Some(file) = &self.file else {
             return Vec::new();
         };
-        let deploy = || Remedy::run(shell_command!["provision", "deploy", file]);
-        let plan = || Remedy::run(shell_command!["provision", "deploy", file, "--plan"]);
+        let deploy = || Remedy::new(Step::deploy(file));
+        let plan = || Remedy::look(Look::DeployPlan(file.clone()));
         let finding =
             |state, cause: &str, effect: &str, remedy| Finding::about(&self.members, state, cause, effect, remedy);
         let mut findings = Vec::new();
@@ -85,7 +84,7 @@ impl Situation {
         let sees_all = self.observations().count() == self.members.len();
         let best = self.observations().filter_map(|observation| observation.backup).max()?;
         let cause = format!("there is no backup yet on {}", list_words(&self.members));
-        let remedy = Remedy::run(self.with_file(shell_command!["provision", "backup", "create"]));
+        let remedy = Remedy::new(Step::BackUp(self.file.clone()));
         (sees_all && best == BackupAge::Missing).then(|| {
             Finding::about(
                 &self.members,
@@ -111,7 +110,7 @@ pub(super) fn own_verdict(member: &Member) -> Option<Finding> {
         Exit::ChangesPending | Exit::BadConfiguration => State::ChangesPending,
         _ => State::Degraded,
     };
-    let remedy = Remedy::run(shell_command!["provision", "status"]).on(&[member]);
+    let remedy = Remedy::look(Look::Status(None)).on(&[member]);
     let (cause, effect) = ("provision status reports a problem", "its own report has the cause");
     let finding = Finding::on(&member.name, state, cause, effect, remedy);
     Some(finding.detail(message).with_exit(*exit))

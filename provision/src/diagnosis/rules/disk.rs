@@ -3,10 +3,9 @@
 use nix::errno::Errno;
 
 use super::server::has_failed_with;
-use crate::command::{Hint, shell_command};
 use crate::desired::space::{DATABASE_STEP, LOG_SEGMENT};
 use crate::diagnosis::observation::Disk;
-use crate::diagnosis::{Condition, Finding, Member, Observation, Remedy, Situation, State};
+use crate::diagnosis::{Condition, Finding, Look, Member, Observation, Remedy, Situation, State, Step};
 
 /// How many users of the space a finding names.
 const PARTS_MAX: usize = 3;
@@ -51,23 +50,20 @@ impl Situation {
         // Deleting backups is the last resort, since something else may have taken their space.
         let action = format!("free space on the disk of {}", disk.dir);
         let mut remedy = if has_stopped {
-            Remedy::run(self.start_command("start")).on(&[member]).after(action)
+            Remedy::new(self.start_server()).on(&[member]).after(action)
         } else {
             self.check_again_after(action)
         };
-        let threshold = format!("--threshold={}M", (disk.size.bytes() / 20).div_ceil(1 << 20));
-        remedy = remedy.or(Hint::run(
-            "to find the large files on that host",
-            shell_command!["du", "-axh", threshold, &disk.mount_point],
-        ));
+        let large_files = Look::LargeFiles {
+            mount_point: disk.mount_point.clone(),
+            mebibytes_min: (disk.size.bytes() / 20).div_ceil(1 << 20),
+        };
+        remedy = remedy.or("to find the large files on that host", Step::Look(large_files));
         if !is_full {
-            remedy = remedy.or(Hint::text("if the store will stay small, lower storage.quota"));
+            remedy = remedy.hint("if the store will stay small, lower storage.quota");
         }
         if disk.prunable > 0 {
-            remedy = remedy.or(Hint::run(
-                "to give up the oldest backups there",
-                shell_command!["provision", "backup", "prune"],
-            ));
+            remedy = remedy.or("to give up the oldest backups there", Step::PruneBackups);
         }
         Some(Finding::on(&member.name, state, cause, &effect, remedy).detail(disk.describe()))
     }

@@ -1,8 +1,7 @@
 //! The findings about a host from an image that is still setting itself up.
 
-use crate::command::{Hint, shell_command};
 use crate::diagnosis::observation::FirstBoot;
-use crate::diagnosis::{Condition, Finding, Remedy, Situation, State};
+use crate::diagnosis::{Condition, Finding, Look, Remedy, Situation, State, Step};
 use crate::paths;
 
 impl Situation {
@@ -17,10 +16,10 @@ impl Situation {
 
         Some(match observation.first_boot.as_ref()? {
             FirstBoot::Running => {
-                let log = shell_command!["journalctl", "-u", "provision-first-boot"];
+                let log = Look::Journal("provision-first-boot");
                 finding(
                     "the first boot is still running",
-                    Remedy::run(log).note("if that lasts"),
+                    Remedy::look(log).note("if that lasts"),
                 )
             }
             FirstBoot::SeedRefused(reason) => {
@@ -28,9 +27,9 @@ impl Situation {
                     "if you cannot change the seed, write its settings to {}, and run",
                     paths::CONFIG_FILE
                 );
-                let remedy = Remedy::run(shell_command!["systemctl", "reboot"])
+                let remedy = Remedy::new(Step::Reboot)
                     .after("correct the seed, and give it a new instance-id")
-                    .or(Hint::run(instead, shell_command!["provision", "bootstrap"]));
+                    .or(instead, Step::Bootstrap);
                 finding("the first boot has refused the seed", remedy).detail(reason)
             }
         })

@@ -5,10 +5,9 @@ use std::path::Path;
 use provision_base::text::pluralize;
 
 use crate::backup::is_lack_of_space;
-use crate::command::{Hint, ShellCommand, shell_command};
 use crate::desired::{ARCHIVE_UNIT, BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER, REPAIR_TIMER};
 use crate::diagnosis::observation::{Backups, Cure, Drift, Unit};
-use crate::diagnosis::{BackupAge, Finding, Member, Observation, Remedy, State};
+use crate::diagnosis::{BackupAge, Finding, Look, Member, Observation, Permits, Remedy, State, Step};
 use crate::exit_code::Exit;
 use crate::paths::{SERVER_UNIT, UNIT_DIR};
 use crate::setup::warning::WarningTopic;
@@ -33,13 +32,12 @@ impl Unit {
 impl Drift {
     /// A reload refuses every change that costs something. Any other needs a look at the plan.
     pub(super) fn remedy(&self) -> Remedy {
-        let plan = shell_command!["provision", "plan"];
         let remedy = match self.cure() {
             Some(cure) => cure,
             None if self.is_reloadable => {
-                Remedy::run(systemctl("reload", "holdfast")).or(Hint::run("to see the steps first", plan))
+                Remedy::new(Step::Reload).or("to see the steps first", Step::Look(Look::Plan))
             }
-            None => Remedy::run(plan).note("to see the steps and their command"),
+            None => Remedy::look(Look::Plan).note("to see the steps and their command"),
         };
         if self.has_edits {
             remedy.of_edit_on_host()
@@ -49,9 +47,12 @@ impl Drift {
     }
 
     pub(super) fn cure(&self) -> Option<Remedy> {
-        let overwrite = (self.cure? == Cure::Overwrite).then_some("--overwrite-drift");
-        let apply = Remedy::run(shell_command!["provision", "apply"].args(overwrite));
-        Some(apply.or(Hint::run("to see the steps first", shell_command!["provision", "plan"])))
+        let permits = match self.cure? {
+            Cure::Apply => Permits::NONE,
+            Cure::Overwrite => Permits::OVERWRITE,
+        };
+        let apply = Remedy::new(Step::Apply(permits));
+        Some(apply.or("to see the steps first", Step::Look(Look::Plan)))
     }
 
     /// `None` if the host is in sync.
@@ -103,7 +104,7 @@ impl HostRules<'_> {
 
     fn units(&mut self) {
         if let Some(Err(error)) = &self.observation.units {
-            let remedy = Remedy::run(shell_command!["systemctl", "status"]);
+            let remedy = Remedy::look(Look::Systemd);
             self.add(
                 State::Degraded,
                 "systemd does not respond",
@@ -168,7 +169,7 @@ impl HostRules<'_> {
     fn full_mounts(&mut self) {
         let has_own_rule = |mount: &&String| self.observation.disks.iter().any(|disk| disk.mount_point == **mount);
         for mount in self.observation.full_mounts.iter().filter(|mount| !has_own_rule(mount)) {
-            let remedy = Remedy::run(shell_command!["provision", "status"]).after(format!("free space on {mount}"));
+            let remedy = Remedy::look(Look::Status(None)).after(format!("free space on {mount}"));
             let effect = "backups and renewals of certificates may fail";
             self.add(State::DiskFilling, "a file system is full", mount, effect, remedy);
         }
@@ -177,7 +178,7 @@ impl HostRules<'_> {
     fn bucket_and_archive(&mut self) {
         let extended = &self.observation.extended;
         if let Some(Err(error)) = &extended.bucket {
-            let list = Remedy::run(shell_command!["provision", "backup", "list", "--remote"]);
+            let list = Remedy::look(Look::BackupsInBucket);
             let remedy = list.after("restore the access to the bucket");
             self.add(
                 State::Degraded,
@@ -187,7 +188,7 @@ impl HostRules<'_> {
                 remedy,
             );
         } else if let Some(Err(error)) = &extended.archive {
-            let log = Remedy::run(shell_command!["journalctl", "-u", "holdfast-archive"]);
+            let log = Remedy::look(Look::Journal("holdfast-archive"));
             let remedy = self
                 .restore_files()
                 .unwrap_or(log.note("to look for the cause, if that lasts"));
@@ -207,11 +208,11 @@ impl HostRules<'_> {
 
         if let Some(version) = &extended.pending_version {
             let cause = format!("the server does not run the installed version {version} yet");
-            let remedy = Remedy::run(shell_command!["provision", "upgrade", "--rolling"]);
+            let remedy = Remedy::new(Step::Upgrade);
             self.add(State::ChangesPending, &cause, "", NO_EFFECT, remedy);
         }
         if let Some(Err(invalid)) = &extended.drift {
-            let mut remedy = Remedy::run(shell_command!["provision", "plan"]).after("correct it");
+            let mut remedy = Remedy::look(Look::Plan).after("correct it");
             let exit = Exit::from_code(invalid.exit_code.into());
             if exit == Exit::BadConfiguration {
                 remedy = remedy.of_edit_on_host();
@@ -237,8 +238,8 @@ impl HostRules<'_> {
         {
             let remedy = drift.remedy();
             if let Some(choice) = &drift.open_choice {
-                let apply = Remedy::run(shell_command!["provision", "apply"]).after_edit("choose in provision.toml");
-                let remedy = choice.choices.iter().map(Hint::text).fold(apply, Remedy::or);
+                let apply = Remedy::new(Step::APPLY).after_edit("choose in provision.toml");
+                let remedy = choice.choices.iter().fold(apply, Remedy::hint);
                 let (cause, effect) = (
                     "the settings do not say whom the store lets in",
                     "no change can be applied",
@@ -271,7 +272,7 @@ impl HostRules<'_> {
             .iter()
             .filter(|found| found.phase == WarningTopic::DropIn)
         {
-            let remedy = Remedy::run(shell_command!["systemctl", "daemon-reload"]).after("correct the drop-in");
+            let remedy = Remedy::new(Step::ReloadSystemd).after("correct the drop-in");
             let effect = "the unit may not run as you expect";
             self.add(
                 State::Notice,
@@ -285,7 +286,7 @@ impl HostRules<'_> {
 
     fn backups(&mut self, backups: &Backups) {
         const EFFECT: &str = "a restore may need an older backup";
-        let back_up = || Remedy::run(systemctl("start", "holdfast-backup"));
+        let back_up = || Remedy::new(Step::start_unit("holdfast-backup"));
         let failure_of = |timer| {
             self.observation
                 .unit(timer)
@@ -334,7 +335,7 @@ impl HostRules<'_> {
         }
 
         for (path, why) in &backups.unreadable {
-            let remove = Remedy::run(shell_command!["rm", "-r", path]).after("check that you do not need that backup");
+            let remove = Remedy::new(Step::RemoveBackup(path.clone())).after("check that you do not need that backup");
             let (cause, effect) = ("the metadata of a backup cannot be read", "no job removes that backup");
             self.add(State::Notice, cause, why, effect, remove);
         }
@@ -350,10 +351,10 @@ impl HostRules<'_> {
                     "no further backup is removed, and new ones may not fit",
                     back_up()
                         .after("delete old snapshots of that file system, or free other space there")
-                        .or(Hint::run(
+                        .or(
                             "if another program has taken the space, allow removals again",
-                            shell_command!["rm", marker],
-                        )),
+                            Step::AllowBackupRemoval(marker.clone()),
+                        ),
                 ),
                 None => (
                     "old backups were removed for lack of space",
@@ -399,7 +400,7 @@ impl HostRules<'_> {
             .filter(|last| last.is_recent(observation.unix_seconds))
         {
             if repair.finished.is_some() {
-                let remedy = Remedy::run(shell_command!["journalctl", "-k"]).note("to look for errors of the hardware");
+                let remedy = Remedy::look(Look::KernelLog).note("to look for errors of the hardware");
                 self.add(
                     State::Notice,
                     "the member was rebuilt within the last day",
@@ -408,7 +409,7 @@ impl HostRules<'_> {
                     remedy,
                 );
             } else {
-                let remedy = Remedy::run(systemctl("start", "holdfast-repair"));
+                let remedy = Remedy::new(Step::start_unit("holdfast-repair"));
                 self.add(
                     State::Degraded,
                     "a repair is unfinished",
@@ -419,8 +420,7 @@ impl HostRules<'_> {
             }
         }
         if observation.kernel_problem.is_some() {
-            let remedy = Remedy::run(shell_command!["/usr/lib/holdfast/kernel-fallback", "retry"])
-                .note("to try it at the next reboot");
+            let remedy = Remedy::new(Step::RetryKernel).note("to try it at the next reboot");
             self.add(
                 State::Notice,
                 "the newest kernel did not boot",
@@ -445,31 +445,21 @@ impl HostRules<'_> {
 fn unit_problem(unit: &Unit) -> (&'static str, Remedy) {
     let name = &unit.state.name;
     if !unit.is_wanted {
-        (
-            "is on",
-            Remedy::run(shell_command!["systemctl", "disable", "--now", name]),
-        )
+        ("is on", Remedy::new(Step::disable_unit(name)))
     } else if unit.state.failure.is_some() {
         ("has failed", retry(name))
     } else if !unit.state.is_enabled {
-        (
-            "is disabled",
-            Remedy::run(shell_command!["systemctl", "enable", "--now", name]),
-        )
+        ("is disabled", Remedy::new(Step::EnableUnits(vec![name.clone()])))
     } else if !unit.state.is_active {
-        ("is stopped", Remedy::run(systemctl("start", name)))
+        ("is stopped", Remedy::new(Step::start_unit(name)))
     } else {
         (
             "has ended",
-            Remedy::run(systemctl("reload", "holdfast")).after_edit("give it another on_calendar"),
+            Remedy::new(Step::Reload).after_edit("give it another on_calendar"),
         )
     }
 }
 
 fn retry(unit: &str) -> Remedy {
-    Remedy::run(systemctl("start", unit)).after("correct that, if it still applies")
-}
-
-fn systemctl(verb: &str, unit: &str) -> ShellCommand {
-    shell_command!["systemctl", verb, unit]
+    Remedy::new(Step::start_unit(unit)).after("correct that, if it still applies")
 }

@@ -7,8 +7,9 @@ use provision_base::text::list_words;
 use super::{is_explained, server_log};
 use crate::client::Alarm;
 use crate::client::net::{NoResponse, Reason};
-use crate::command::{Hint, shell_command};
-use crate::diagnosis::{BackupAge, Condition, Finding, Member, Observation, Peer, Remedy, Situation, State};
+use crate::diagnosis::{
+    BackupAge, Condition, Finding, Look, Member, Observation, Peer, Remedy, Situation, State, Step,
+};
 
 impl Situation {
     /// Leaves out the members for which `known` has a cause.
@@ -57,9 +58,9 @@ impl Situation {
             list_words(&former)
         );
         let remedy = if former.iter().any(|member| member.observation.is_some()) {
-            Remedy::run(self.recover())
+            Remedy::new(self.recovery())
         } else {
-            Remedy::run(shell_command!["provision", "recover"]).on(&former)
+            Remedy::new(Step::Recover(None)).on(&former)
         };
         Finding::about(
             &former,
@@ -143,14 +144,14 @@ impl Situation {
             Some(file) => (
                 &self.members[..],
                 "the cluster is not deployed yet",
-                Remedy::run(shell_command!["provision", "deploy", file]),
+                Remedy::new(Step::deploy(file)),
             ),
             None => {
-                let recover = Hint::run("to bring back the data of a lost host instead", self.recover());
+                let instead = "to bring back the data of a lost host instead";
                 (
                     &self.members[..1],
                     "this host is not a member yet",
-                    Remedy::run(shell_command!["provision", "bootstrap"]).or(recover),
+                    Remedy::new(Step::Bootstrap).or(instead, self.recovery()),
                 )
             }
         };
@@ -170,7 +171,7 @@ impl Situation {
             return self.without_leader(only);
         }
         let cause = format!("{} run, but have no leader", list_words(&running));
-        let check = Remedy::run(self.with_file(shell_command!["provision", "check"])).note("if that lasts");
+        let check = Remedy::look(Look::Check(self.file.clone())).note("if that lasts");
         Finding::about(&running, State::NoLeader, &cause, &self.effect_of_absence(), check)
             .detail("they may be starting, lose packets, or come from different backups")
     }
@@ -178,9 +179,7 @@ impl Situation {
     fn without_leader(&self, member: &Member) -> Finding {
         let server = member.observation.as_ref().and_then(Observation::server);
         if server.is_some_and(|server| server.sub_state == "running") {
-            let check = Remedy::run(shell_command!["provision", "check"])
-                .on(&[member])
-                .note("if that lasts");
+            let check = Remedy::look(Look::Check(None)).on(&[member]).note("if that lasts");
             return Finding::on(
                 &member.name,
                 self.state_of_absence(),
@@ -193,7 +192,7 @@ impl Situation {
 
         let remedy = match member.observation {
             Some(_) => server_log().note("if that lasts"),
-            None => Remedy::run(shell_command!["provision", "status"]),
+            None => Remedy::look(Look::Status(None)),
         };
         let cause = "the server is still starting or has no leader";
         let finding = Finding::on(
@@ -240,11 +239,11 @@ impl Situation {
 
         let is_disabled = server.is_some_and(|server| !server.is_enabled);
         let remedy = if needs_recovery {
-            Remedy::run(self.recover())
+            Remedy::new(self.recovery())
         } else if is_disabled && !self.is_outage() {
-            Remedy::run(shell_command!["systemctl", "enable", "--now", "holdfast"]).on(&[member])
+            Remedy::new(Step::EnableServer).on(&[member])
         } else {
-            Remedy::run(self.start_command("start")).on(&[member])
+            Remedy::new(self.start_server()).on(&[member])
         };
         let finding = Finding::on(
             &member.name,
@@ -279,7 +278,7 @@ impl Situation {
             Condition::Damaged(damage) => Some(format!("that of {} is damaged: {damage}", member.name)),
             _ => member.disk_note(),
         });
-        Finding::about(hosts, state, &cause, &effect, Remedy::run(self.recover())).detail(damage.unwrap_or_default())
+        Finding::about(hosts, state, &cause, &effect, Remedy::new(self.recovery())).detail(damage.unwrap_or_default())
     }
 
     fn unusable_data(&self, member: &Member) -> Option<Finding> {
@@ -300,7 +299,7 @@ impl Situation {
                 state,
                 &cause,
                 &self.effect_of_absence(),
-                Remedy::run(self.recover()),
+                Remedy::new(self.recovery()),
             )
             .detail(detail),
         )
@@ -331,9 +330,9 @@ impl Situation {
     fn serving_member(&self, member: &Member) -> Option<Finding> {
         if self.is_excluded(member) {
             // On another host, a learner may be intended.
-            let join = Remedy::run(shell_command!["provision", "join"]).on(&[member]);
+            let join = Remedy::new(Step::Join).on(&[member]);
             let (state, remedy) = match (&member.observation, &self.file) {
-                (Some(_), Some(_)) => (State::MemberDown, Remedy::run(self.recover())),
+                (Some(_), Some(_)) => (State::MemberDown, Remedy::new(self.recovery())),
                 (Some(_), None) => (State::MemberDown, join),
                 (None, _) => (State::Notice, join),
             };
@@ -346,9 +345,7 @@ impl Situation {
             return None;
         }
         let error = response.read_error.as_ref()?;
-        let check = Remedy::run(shell_command!["provision", "check"])
-            .on(&[member])
-            .note("if that lasts");
+        let check = Remedy::look(Look::Check(None)).on(&[member]).note("if that lasts");
         let cause = "the member has a leader, but cannot complete a read";
         Some(Finding::on(&member.name, State::Network, cause, "its clients get errors", check).detail(error))
     }
@@ -361,16 +358,19 @@ impl Situation {
                 let cause = format!("member {name} at {url} was added, but has never started");
                 let join = self.check_again_after("run provision join on that host");
                 if self.is_outage() {
-                    let remedy = join.or(Hint::run("to continue without it", self.recover()));
+                    let remedy = join.or("to continue without it", self.recovery());
                     return Finding::about(&[name], State::NoLeader, &cause, "the cluster has no quorum", remedy);
                 }
 
-                let remove = Hint::run(
-                    "to cancel its addition, on a member",
-                    shell_command!["holdfast", "member", "remove", name],
-                );
+                let remove = Step::CancelAddition(name.clone());
                 let effect = "it holds up changes and maintenance";
-                Finding::about(&[name], State::HostUnobserved, &cause, effect, join.or(remove))
+                Finding::about(
+                    &[name],
+                    State::HostUnobserved,
+                    &cause,
+                    effect,
+                    join.or("to cancel its addition, on a member", remove),
+                )
             })
     }
 
@@ -416,24 +416,21 @@ impl Situation {
 
     fn remedy_for_silence(&self, silent: &[&Member], reason: Option<Reason>) -> Remedy {
         let names = list_words(silent);
-        let ask_there = Remedy::run(shell_command!["provision", "status"]).on(silent);
+        let ask_there = Remedy::look(Look::Status(None)).on(silent);
         let remedy = match reason {
             Some(Reason::Certificate | Reason::Unauthorized | Reason::Unresponsive) => return ask_there,
-            Some(Reason::Refused) if self.file.is_none() => ask_there.or(Hint::text(
-                "if the server runs there, a firewall rejects the connections",
-            )),
+            Some(Reason::Refused) if self.file.is_none() => {
+                ask_there.hint("if the server runs there, a firewall rejects the connections")
+            }
             _ => self.check_again_after(format!(
                 "check the power, the address and the firewall of {names}, and the network here"
             )),
         };
 
         if self.is_outage() {
-            remedy.or(Hint::run(
-                format!("only if the data of {names} is gone for good"),
-                self.recover(),
-            ))
+            remedy.or(format!("only if the data of {names} is gone for good"), self.recovery())
         } else {
-            remedy.or(Hint::text("if a host is gone for good, reinstall it, and ask again"))
+            remedy.hint("if a host is gone for good, reinstall it, and ask again")
         }
     }
 
@@ -445,7 +442,7 @@ impl Situation {
         let mut missing = own.observation.as_ref()?.settings.members.clone();
         missing.retain(|name| *name != own.name);
         let cause = format!("the configuration also lists {}", list_words(&missing));
-        let remedy = Remedy::run(self.recover()).on(&missing);
+        let remedy = Remedy::new(self.recovery()).on(&missing);
         (!missing.is_empty()).then(|| {
             Finding::about(
                 &missing,
@@ -478,13 +475,10 @@ fn unobservable(hidden: &[&Member], state: State, effect: &str) -> Finding {
     });
     if is_unauthorized {
         let cause = format!("authentication rejects provision on {}", list_words(hidden));
-        let remedy = Remedy::run(shell_command!["provision", "status"])
+        let remedy = Remedy::look(Look::Status(None))
             .on(&[first])
             .after("enable TLS, and grant the role root to the name in the host's client certificate")
-            .or(Hint::run(
-                "to open the store to all clients instead",
-                shell_command!["holdfast", "--user", "root", "auth", "disable"],
-            ));
+            .or("to open the store to all clients instead", Step::DisableAuthentication);
         return Finding::about(
             hidden,
             state,
@@ -496,11 +490,10 @@ fn unobservable(hidden: &[&Member], state: State, effect: &str) -> Finding {
     }
 
     let remedy = match &first.login {
-        Some(login) => {
-            Remedy::run(login.clone()).after("restore the access over SSH, unless that host is only rebooting")
-        }
-        None if first.other_release.is_some() => Remedy::run(shell_command!["provision", "status"]).on(&[first]),
-        None => Remedy::run(shell_command!["provision", "plan"]).on(&[first]),
+        Some(login) => Remedy::look(Look::Login(login.clone()))
+            .after("restore the access over SSH, unless that host is only rebooting"),
+        None if first.other_release.is_some() => Remedy::look(Look::Status(None)).on(&[first]),
+        None => Remedy::look(Look::Plan).on(&[first]),
     };
     Finding::about(
         hidden,

@@ -20,8 +20,8 @@ mod store;
 use provision_base::text::pluralize;
 
 pub(super) use self::claims::CRASH_WINDOW;
-use super::{Condition, Diagnosis, Finding, Member, Remedy, Situation, State};
-use crate::command::{ShellCommand, shell_command};
+use super::{Condition, Diagnosis, Finding, Look, Member, Remedy, Situation, State, Step};
+use crate::command::ShellCommand;
 use crate::config::quorum;
 
 impl Situation {
@@ -152,27 +152,24 @@ impl Situation {
     }
 
     pub(crate) fn recover(&self) -> ShellCommand {
-        self.with_file(shell_command!["provision", "recover"])
+        self.recovery().command()
+    }
+
+    fn recovery(&self) -> Step {
+        Step::Recover(self.file.clone())
     }
 
     /// The remedy if only a person can help.
     fn check_again_after(&self, action: impl Into<String>) -> Remedy {
-        Remedy::run(self.with_file(shell_command!["provision", "status"])).after(action)
+        Remedy::look(Look::Status(self.file.clone())).after(action)
     }
 
     /// Advice for a host, which may not know whether its cluster has a file.
     fn deploy_again(&self) -> String {
         match self.cluster_file() {
-            Some(file) => format!(
-                "run {} on the machine with that file",
-                shell_command!["provision", "deploy", file]
-            ),
+            Some(file) => format!("run {} on the machine with that file", Step::deploy(file).command()),
             None => "run provision deploy on the machine with the cluster's file".to_owned(),
         }
-    }
-
-    fn with_file(&self, command: ShellCommand) -> ShellCommand {
-        command.args(self.file.iter().flat_map(|file| ["--cluster", file]))
     }
 }
 
@@ -184,5 +181,5 @@ fn is_explained(member: &Member, findings: &[Finding]) -> bool {
 }
 
 fn server_log() -> Remedy {
-    Remedy::run(shell_command!["journalctl", "-u", "holdfast"])
+    Remedy::look(Look::Journal("holdfast"))
 }

@@ -1,6 +1,5 @@
 //! The findings about a file system that had a member's data, and is no longer mounted there.
 
-use crate::command::Hint;
 use crate::command::guard::{Consent, Loss};
 use crate::diagnosis::observation::Obstacles;
 use crate::diagnosis::{Finding, Member, Remedy, Situation, State};
@@ -54,10 +53,10 @@ impl Situation {
     pub(super) fn unmounted_disks(&self) -> Vec<Finding> {
         let finding = |member: &Member| {
             let missing = member.awaited_disk()?;
-            let remedy = Remedy::run(self.start_command("start"))
+            let remedy = Remedy::new(self.start_server())
                 .on(&[member])
                 .after(missing.action())
-                .or(Hint::run("only if its data is gone for good", self.recover()));
+                .or("only if its data is gone for good", self.recovery());
             let (cause, effect) = ("the data disk is not mounted", self.effect_of_absence());
             Some(Finding::on(&member.name, State::ServerFailed, cause, &effect, remedy).detail(missing))
         };

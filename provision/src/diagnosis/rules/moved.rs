@@ -5,9 +5,8 @@ use std::net::IpAddr;
 
 use provision_base::text::list_words;
 
-use crate::command::{Hint, ShellCommand, shell_command};
 use crate::config::Host;
-use crate::diagnosis::{Finding, Member, Observation, Remedy, Situation, State};
+use crate::diagnosis::{Finding, Member, Observation, Remedy, Situation, State, Step};
 use crate::host::records::deployed;
 
 impl Observation {
@@ -41,9 +40,9 @@ impl Situation {
     }
 
     /// Without the flag, a recovery keeps the settings of the hosts, which have the former addresses.
-    fn recover_at_new_addresses(&self) -> ShellCommand {
+    fn recover_at_new_addresses(&self) -> Step {
         let file = self.cluster_file().unwrap_or(deployed::PLACEHOLDER);
-        shell_command!["provision", "recover", "--cluster", file, "--overwrite-drift"]
+        Step::RecoverAtNewAddresses(file.to_owned())
     }
 
     pub(super) fn moved_hosts(&self) -> Option<Finding> {
@@ -63,7 +62,7 @@ impl Situation {
 
         // A recovery replaces no member that serves.
         let serving = self.select(|member| self.has_moved(member) && member.is_serving());
-        let mut remedy = Remedy::run(self.recover_at_new_addresses());
+        let mut remedy = Remedy::new(self.recover_at_new_addresses());
         if !serving.is_empty() {
             remedy = remedy.after(format!("stop holdfast.service on {}", list_words(&serving)));
         }
@@ -75,9 +74,9 @@ impl Situation {
         Some(Finding::about(&moved, state, &cause, &effect, remedy).detail(detail))
     }
 
-    /// The alternative for a host whose new address, if it has one, is not known here.
-    pub(super) fn hint_for_new_address(&self) -> Hint {
+    /// Adds the alternative for a host whose new address, if it has one, is not known here.
+    pub(super) fn or_new_address(&self, remedy: Remedy) -> Remedy {
         let condition = "if a host has a new address for good, write that into the cluster's file, and run";
-        Hint::run(condition, self.recover_at_new_addresses())
+        remedy.or(condition, self.recover_at_new_addresses())
     }
 }

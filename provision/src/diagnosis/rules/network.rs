@@ -6,10 +6,9 @@ use provision_base::text::list_words;
 
 use super::is_explained;
 use crate::client::net::{NoResponse, Reason};
-use crate::command::shell_command;
 use crate::config::{HttpUrl, TimeSpan};
 use crate::diagnosis::observation::Probe;
-use crate::diagnosis::{Condition, Finding, Member, Observation, Remedy, Situation, State};
+use crate::diagnosis::{Condition, Finding, Look, Member, Observation, Remedy, Situation, State, Step};
 
 /// The time in a response has whole seconds, and may be cached for one. `provision check` measures smaller offsets.
 const CLOCK_OFFSET_SECONDS_MAX: u64 = 3;
@@ -92,12 +91,12 @@ impl Situation {
         };
         let cause = format!("{} does not have the address {address} of its peer URL", member.name);
         let remedy = if is_taken {
-            let disable = Remedy::run(shell_command!["systemctl", "disable", "--now", "holdfast"]).on(&[member]);
+            let disable = Remedy::new(Step::disable_unit("holdfast")).on(&[member]);
             disable.after("make sure that this is a clone of the host that responds at that address")
         } else {
             let remedy = self.check_again_after(format!("give {} that address again", member.name));
             if self.members.len() > 1 {
-                remedy.or(self.hint_for_new_address())
+                self.or_new_address(remedy)
             } else {
                 remedy
             }
@@ -184,7 +183,7 @@ impl Situation {
             Port::Client => (State::Network, "clients probably cannot either".to_owned()),
         };
         let remedy = match error.reason {
-            Reason::Certificate => Remedy::run(shell_command!["provision", "pki", "status"]).on(&concerned),
+            Reason::Certificate => Remedy::look(Look::Certificates).on(&concerned),
             Reason::Dns => self.check_again_after("correct the name resolution"),
             _ => self.check_again_after(format!(
                 "open {} in the firewalls on both sides, or repair the network",

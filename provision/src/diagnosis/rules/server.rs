@@ -5,10 +5,9 @@ use provision_base::text::list_words;
 
 use super::server_log;
 use crate::client::net::Reason;
-use crate::command::{Hint, ShellCommand, shell_command};
 use crate::diagnosis::evidence::{AccessFix, DeniedPath};
 use crate::diagnosis::observation::Obstacles;
-use crate::diagnosis::{Condition, Finding, Member, Observation, Remedy, Situation, State};
+use crate::diagnosis::{Condition, Finding, Look, Member, Observation, Remedy, Situation, State, Step};
 use crate::host::systemd::UnitReport;
 use crate::paths;
 
@@ -16,9 +15,7 @@ impl Situation {
     pub(super) fn server_findings(&self, member: &Member, observation: &Observation) -> Vec<Finding> {
         if let Some(error) = &observation.configuration_error {
             let remedy = match &self.file {
-                Some(file) if error.contains(paths::CONFIG_FILE) => {
-                    Remedy::run(shell_command!["provision", "deploy", file])
-                }
+                Some(file) if error.contains(paths::CONFIG_FILE) => Remedy::new(Step::deploy(file)),
                 _ => self.check_again_after("restore that file, without stopping or restarting the server"),
             };
             let (cause, effect) = (
@@ -44,7 +41,7 @@ impl Situation {
         if observation.divergence.is_none() || self.is_of_other_cluster(member) {
             return None;
         }
-        let remedy = Remedy::run(self.recover()).note("to choose which data continues");
+        let remedy = Remedy::new(self.recovery()).note("to choose which data continues");
         let cause = "the member has committed writes that its leader lacks";
         let finding = Finding::on(&member.name, State::Diverged, cause, &self.effect_of_absence(), remedy);
         Some(finding.detail("disks were probably rolled back"))
@@ -64,17 +61,15 @@ impl Situation {
                 remedy.on(&[member]),
             )
         };
-        let start = Remedy::run(self.start_command("start"));
+        let start = Remedy::new(self.start_server());
 
         if obstacles.is_suspended {
-            let resume = shell_command!["systemctl", "kill", "--signal=SIGCONT", "holdfast"];
-            return Some(finding("the server is frozen", Remedy::run(resume)).detail("a signal has suspended it"));
+            return Some(
+                finding("the server is frozen", Remedy::new(Step::ContinueServer)).detail("a signal has suspended it"),
+            );
         }
         if server.sub_state == "frozen" {
-            return Some(finding(
-                "the server is frozen",
-                Remedy::run(shell_command!["systemctl", "thaw", "holdfast"]),
-            ));
+            return Some(finding("the server is frozen", Remedy::new(Step::ThawServer)));
         }
         if server.sub_state == "running" {
             // A server that has started also responds without a leader.
@@ -99,7 +94,7 @@ impl Situation {
                 "the data disk is not mounted",
                 start
                     .after("check that the disk is attached")
-                    .or(Hint::run("if the disk was replaced", self.recover())),
+                    .or("if the disk was replaced", self.recovery()),
             ));
         }
 
@@ -128,12 +123,10 @@ impl Situation {
     }
 
     /// `systemctl start` waits for a quorum. If the next host has to start first, it must not.
-    pub(super) fn start_command(&self, verb: &str) -> ShellCommand {
+    pub(super) fn start_server(&self) -> Step {
         let running = self.select(|member| member.condition == Condition::NoLeader).len();
         let would_wait = self.is_outage() && running < self.members.len() / 2;
-        shell_command!["systemctl", verb]
-            .args(would_wait.then_some("--no-block"))
-            .args(["holdfast"])
+        Step::StartServer { waits: !would_wait }
     }
 }
 
@@ -144,15 +137,15 @@ fn explain_failure(observation: &Observation, server: &UnitReport, start: Remedy
         denied,
         ..
     } = &observation.obstacles;
-    let account = paths::SERVICE_ACCOUNT;
+
     let may_lack_permission = server.errno.is_none() || has_failed_with(observation, &[Errno::EACCES, Errno::EPERM]);
     if may_lack_permission && !dirs_with_wrong_owner.is_empty() {
         // With the slash, chown follows a directory that is a link, but no link inside it.
         let is_dir = |path: &str| !path.ends_with(".wal") && !path.ends_with(".tmp") && !path.ends_with(".json");
         let with_slash = |path: &String| if is_dir(path) { format!("{path}/") } else { path.clone() };
         let dirs = dirs_with_wrong_owner.iter().map(with_slash);
-        let chown = shell_command!["chown", "-R", format!("{account}:")].args(dirs);
-        return ("the server's files have the wrong owner".to_owned(), Remedy::run(chown));
+        let chown = Step::OwnTrees(dirs.collect());
+        return ("the server's files have the wrong owner".to_owned(), Remedy::new(chown));
     }
     if may_lack_permission && let Some((paths, remedy)) = access_remedy(observation, denied) {
         return (format!("the server lacks the permission for {paths}"), remedy);
@@ -171,7 +164,7 @@ fn explain_failure(observation: &Observation, server: &UnitReport, start: Remedy
         && !drift.has_edits
         && drift.describe().is_some()
     {
-        let plan = Remedy::run(shell_command!["provision", "plan"]).note("to see the files, and how to restore them");
+        let plan = Remedy::look(Look::Plan).note("to see the files, and how to restore them");
         let remedy = drift.cure().unwrap_or(plan);
         return (
             format!(
@@ -194,7 +187,7 @@ fn explain_failure(observation: &Observation, server: &UnitReport, start: Remedy
 
 /// The paths that need the same fix as the first one, in words, and that fix.
 pub(super) fn access_remedy(observation: &Observation, denied: &[DeniedPath]) -> Option<(String, Remedy)> {
-    let (fix, account) = (denied.first()?.fix, paths::SERVICE_ACCOUNT);
+    let fix = denied.first()?.fix;
     let paths = Vec::from_iter(denied.iter().filter(|other| other.fix == fix).map(|other| &other.path));
     let words = list_words(&paths);
 
@@ -206,26 +199,20 @@ pub(super) fn access_remedy(observation: &Observation, denied: &[DeniedPath]) ->
         return Some((words, cure));
     }
 
-    let command = match fix {
-        AccessFix::Owner => shell_command!["chown", format!("{account}:")],
-        AccessFix::OwnerMode => shell_command!["chmod", "u+rwX"],
-        AccessFix::Group => shell_command!["chgrp", account],
-        AccessFix::GroupMode => shell_command!["chmod", "g+rX"],
-        AccessFix::Operator => {
-            let action = format!("make {words} available to the server's user");
-            return Some((words, Remedy::run(shell_command!["provision", "status"]).after(action)));
-        }
-    };
-    Some((words, Remedy::run(command.args(paths))))
+    if fix == AccessFix::Operator {
+        let action = format!("make {words} available to the server's user");
+        return Some((words, Remedy::look(Look::Status(None)).after(action)));
+    }
+    Some((
+        words,
+        Remedy::new(Step::GrantAccess(fix, paths.into_iter().cloned().collect())),
+    ))
 }
 
 /// Adds the evidence for a finding whose cause is unknown.
 pub(super) fn with_log_lines(remedy: Remedy, observation: &Observation) -> Remedy {
-    let lines = observation
-        .log_lines
-        .iter()
-        .map(|line| Hint::text(format!("its log: {line}")));
-    lines.fold(remedy, Remedy::or)
+    let lines = observation.log_lines.iter().map(|line| format!("its log: {line}"));
+    lines.fold(remedy, Remedy::hint)
 }
 
 pub(super) fn has_failed_with(observation: &Observation, errors: &[Errno]) -> bool {

@@ -5,10 +5,9 @@ use provision_base::text::list_words;
 use super::server_log;
 use crate::backup::catalog::CloneSign;
 use crate::client::{Alarm, MemberStatus, WriteRefusal};
-use crate::command::{ShellCommand, shell_command};
 use crate::config::{ByteSize, MemberId, TimeSpan};
 use crate::diagnosis::observation::{Budget, FillingPrefix, Response};
-use crate::diagnosis::{Finding, Member, Observation, Remedy, Situation, State};
+use crate::diagnosis::{Finding, Look, Member, Observation, Remedy, Situation, State, Step};
 
 /// The default of `alerts.database_warning`, as a percentage of the quota.
 const DATABASE_WARNING_PERCENT: f64 = 75.0;
@@ -98,10 +97,10 @@ impl Situation {
             && self.deployed.unfinished.is_some()
             && !self.deployed.has_changes
         {
-            return Remedy::run(shell_command!["provision", "deploy", file]);
+            return Remedy::new(Step::deploy(file));
         }
 
-        let mut recover_space = Remedy::run(self.with_file(shell_command!["provision", "defrag", "--recover-space"]));
+        let mut recover_space = Remedy::new(Step::RecoverSpace(self.file.clone()));
         if let WriteRefusal::Budget { prefix } = refusal {
             return recover_space.after_edit(format!("delete keys below {prefix}, or raise its budget"));
         }
@@ -140,7 +139,7 @@ impl Situation {
                     .filter(|(_, alarm)| *alarm == Alarm::Corrupt)
                     .map(|(id, _)| self.corrupt(id)),
             );
-            findings.extend(member_conditions(member, response, self.recover()));
+            findings.extend(member_conditions(member, response, self.recovery()));
             if response.conditions.refusals.is_empty() {
                 findings
                     .extend(reserve_in_use(member, response).or_else(|| self.large_database(member, &response.status)));
@@ -157,7 +156,7 @@ impl Situation {
     fn clones(&self) -> Vec<Finding> {
         let finding = |(member, observation): (&Member, &Observation)| {
             let sign = observation.extended.evidence.as_ref()?.clone_sign.as_ref()?;
-            let there = Remedy::run(shell_command!["provision", "status"]).note("on the other machine");
+            let there = Remedy::look(Look::Status(None)).note("on the other machine");
             let notice = |cause: String, backup| {
                 let effect = "two machines share these backups, and each uses only its own";
                 Finding::about(&[member], State::Notice, &cause, effect, there).detail(backup)
@@ -166,10 +165,9 @@ impl Situation {
                 CloneSign::IsClone => {
                     let cause = format!("{} is a clone of a machine that has kept running", member.name);
                     let effect = "it archives no changes, and only their names restore its backups";
-                    let remedy =
-                        Remedy::run(self.with_file(shell_command!["provision", "recover", "--force-new-cluster"]))
-                            .after("run systemctl stop holdfast")
-                            .note("to make it a store of its own, with the data that it has");
+                    let remedy = Remedy::new(Step::ForceNewCluster(self.file.clone()))
+                        .after("run systemctl stop holdfast")
+                        .note("to make it a store of its own, with the data that it has");
                     Finding::about(&[member], State::Cloned, &cause, effect, remedy)
                 }
                 CloneSign::HasClone(backup) => notice(format!("a clone of {} has made a backup", member.name), backup),
@@ -194,7 +192,7 @@ impl Situation {
                 "another machine, such as a clone, runs a copy of the data on {}",
                 list_words(&serving)
             );
-            let remedy = Remedy::run(self.recover()).after("stop the machine that is not to serve");
+            let remedy = Remedy::new(self.recovery()).after("stop the machine that is not to serve");
             let effect = "the backups have two histories";
             return Some(Finding::about(&serving, State::Cloned, &cause, effect, remedy).detail(ahead));
         }
@@ -207,7 +205,7 @@ impl Situation {
             "has started empty"
         };
         let cause = format!("the data on {} {event}", list_words(&serving));
-        let remedy = Remedy::run(self.recover()).note("to choose which data continues");
+        let remedy = Remedy::new(self.recovery()).note("to choose which data continues");
         Some(
             Finding::about(
                 &serving,
@@ -227,13 +225,13 @@ impl Situation {
             .flat_map(|(observer, observation)| observation.probes(&observer.name));
         match probes.find(|(_, probe)| probe.listed.as_ref().is_some_and(|listed| listed.id == id)) {
             Some((name, _)) if self.members.len() > 1 => {
-                let replace = Remedy::run(shell_command!["provision", "replace", name]);
+                let replace = Remedy::new(Step::Replace(name.to_owned()));
                 let cause = format!("the alarm CORRUPT is raised for {name}");
                 Finding::about(&[name], State::Corrupt, &cause, EFFECT, replace.on(&[name]))
             }
             _ => {
                 let cause = format!("the alarm CORRUPT is raised on {}", list_words(&self.members));
-                let disarm = Remedy::run(shell_command!["holdfast", "alarm", "disarm"]).on(&self.members[..1]);
+                let disarm = Remedy::new(Step::DisarmAlarms).on(&self.members[..1]);
                 Finding::about(
                     &self.members,
                     State::Corrupt,
@@ -255,7 +253,7 @@ impl Situation {
             size: status.in_use,
             ..status.clone()
         };
-        let mut remedy = Remedy::run(self.with_file(shell_command!["provision", "defrag", "--now"]));
+        let mut remedy = Remedy::new(Step::Defragment(self.file.clone()));
         if observation.is_database_large(&after_defrag) {
             remedy = remedy.after_edit("delete keys, shorten the history, or raise storage.quota");
         }
@@ -300,7 +298,7 @@ fn reserve_in_use(member: &Member, response: &Response) -> Option<Finding> {
     if reserve == 0 || in_use < quota {
         return None;
     }
-    let remedy = Remedy::run(shell_command!["holdfast", "du"])
+    let remedy = Remedy::look(Look::KeyUsage(None))
         .note("to see whether to delete keys, shorten the history or raise storage.quota");
     let (cause, effect) = (
         "the database is in the reserve above its quota",
@@ -310,7 +308,7 @@ fn reserve_in_use(member: &Member, response: &Response) -> Option<Finding> {
     Some(finding.detail(format!("{} of {}", in_use.rounded(), quota.rounded())))
 }
 
-fn member_conditions(member: &Member, response: &Response, recover: ShellCommand) -> Vec<Finding> {
+fn member_conditions(member: &Member, response: &Response, recover: Step) -> Vec<Finding> {
     let Response { status, conditions, .. } = response;
     let finding = |state, cause: &str, effect: &str, remedy: Remedy| {
         Finding::on(&member.name, state, cause, effect, remedy.on(&[member]))
@@ -319,7 +317,7 @@ fn member_conditions(member: &Member, response: &Response, recover: ShellCommand
 
     if let Some(damage) = member.damage_of_only_voter() {
         let (cause, effect) = ("the disk has changed data", "reads of that data and backups fail");
-        let remedy = Remedy::run(recover).note("to repair it from a backup");
+        let remedy = Remedy::new(recover).note("to repair it from a backup");
         findings.push(Finding::on(&member.name, State::Corrupt, cause, effect, remedy).detail(damage));
     } else if let Some(damage) = &conditions.damage {
         let remedy = server_log().note("to see the damage before you replace a member");
@@ -334,7 +332,7 @@ fn member_conditions(member: &Member, response: &Response, recover: ShellCommand
         );
     }
     for (name, difference) in &conditions.differing_members {
-        let remedy = Remedy::run(shell_command!["holdfast", "endpoint", "hashkv", "--cluster"])
+        let remedy = Remedy::look(Look::Hashes)
             .note("to see which member differs from the others; replace that one, and do not adopt it");
         let cause = format!("{name} runs etcd, and has other data");
         findings.push(finding(State::Corrupt, &cause, "clients may get wrong data", remedy).detail(difference));
@@ -363,7 +361,7 @@ fn member_conditions(member: &Member, response: &Response, recover: ShellCommand
     }
     if let Some(bytes) = response.slow_disk_bytes {
         // The disk may be stalled. `provision check` would then wait for it without end.
-        let kernel_log = Remedy::run(shell_command!["journalctl", "-k"]).note("to look for errors of the disk");
+        let kernel_log = Remedy::look(Look::KernelLog).note("to look for errors of the disk");
         findings.push(
             finding(State::SlowDisk, "the disk is slow", "writes may be delayed", kernel_log)
                 .detail(format!("{} wait for it", size(bytes))),
@@ -372,8 +370,7 @@ fn member_conditions(member: &Member, response: &Response, recover: ShellCommand
 
     let show_usage = |prefix: &str| {
         let is_directory = !prefix.is_empty() && !prefix.ends_with('*');
-        Remedy::run(shell_command!["holdfast", "du"].args(is_directory.then_some(prefix)))
-            .note("to find the keys to delete")
+        Remedy::look(Look::KeyUsage(is_directory.then(|| prefix.to_owned()))).note("to find the keys to delete")
     };
     for filling in conditions.filling.iter().filter(|filling| !filling.is_refused) {
         let (subject, writes) = filling.subject_and_writes();

@@ -134,7 +134,7 @@ fn greeting(state: impl Into<String>, hints: &'static [Hint]) -> Greeting {
 pub(in crate::status) fn diagnosed(status: &HostStatus) -> Greeting {
     if let Some(failure) = status.diagnosis.failure() {
         let mut greeting = greeting(format!("{}.", failure.short_cause()), &[STATUS, LOG]);
-        let command = failure.remedy.command.to_string();
+        let command = failure.remedy.command().to_string();
         greeting.hints.retain(|(other, _)| *other != command);
         greeting.hints.insert(
             0,
@@ -162,7 +162,7 @@ pub(in crate::status) fn diagnosed(status: &HostStatus) -> Greeting {
     greeting.hints.extend(
         warnings
             .iter()
-            .map(|warning| (warning.remedy.command.to_string(), warning.short_cause())),
+            .map(|warning| (warning.remedy.command().to_string(), warning.short_cause())),
     );
     greeting
 }

@@ -124,7 +124,7 @@ fn findings(findings: &[Finding], page: &mut MetricsPage) {
         let command = if remedy.when().is_some() {
             "provision status".to_owned()
         } else {
-            remedy.command.to_string()
+            remedy.command().to_string()
         };
         (finding.state.name(), severity, finding.hosts.join(","), command)
     };
