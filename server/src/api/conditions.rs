@@ -69,6 +69,8 @@ impl conditions_server::Conditions for ConditionsService {
             copy_of: member.scrub.copy_marker.sender(),
             guard_mark_percent: Some(100),
             reserve: member.space.guarded_quota().map_or(0, Quota::reserve),
+            traffic: Vec::new(),
+            served: Vec::new(),
         }))
     }
 
