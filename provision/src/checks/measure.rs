@@ -174,6 +174,14 @@ pub(crate) fn taken_port(spec: &Spec) -> Option<String> {
     })
 }
 
+/// The enabled service that holds the port of [`taken_port`].
+pub(crate) fn competing_service(spec: &Spec) -> Option<String> {
+    let proc = Path::new("/proc");
+    let ports = ports(&listen_ports(spec), proc)?;
+    let taken = ports.iter().find(|port| matches!(port.usage, PortUse::Taken(_)))?;
+    super::ports::enabled_service_at(taken.number, proc)
+}
+
 /// The load of the server on this host. If another process holds the server's port, that process is not queried.
 fn own_server_load(spec: &Spec, ports: Option<&[Port]>, proc: &Path) -> Option<MemberLoad> {
     let client = spec.local_client();

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::host::network::tcp_sockets::{self, TcpState};
+use crate::host::systemd;
 
 /// One port that the server will listen on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +21,18 @@ pub(crate) enum PortUse {
     Ours,
     /// Another process, described as far as it is visible to the caller.
     Taken(String),
+}
+
+/// The service whose main process listens on the port `number`, if it also starts at a boot. A helper process does not count:
+/// a container's port is no reason to disable the container engine.
+pub(super) fn enabled_service_at(number: u16, proc: &Path) -> Option<String> {
+    let listeners = tcp_sockets::read(proc, &TcpState::Listen).ok()?;
+    let socket = listeners.iter().find(|socket| socket.local_address.port() == number)?;
+    let pid = pid_of(proc, socket.inode)?;
+    let unit = unit_of(proc, &pid);
+
+    let has = |key, value: &str| systemd::unit_property(&unit, key).is_ok_and(|shown| shown == value);
+    (unit.ends_with(".service") && has("MainPID", &pid) && has("UnitFileState", "enabled")).then_some(unit)
 }
 
 /// The state of each port in `numbers`; `None` if the tables cannot be read.
@@ -56,14 +69,7 @@ fn holder(proc: &Path, inode: u64) -> PortUse {
     let Some(pid) = pid_of(proc, inode) else {
         return PortUse::Taken("a process that only root can see".to_owned());
     };
-    let read = |name: &str| {
-        std::fs::read_to_string(proc.join(&pid).join(name))
-            .unwrap_or_default()
-            .trim()
-            .to_owned()
-    };
-    let name = read("comm");
-    let unit = read("cgroup").rsplit('/').next().unwrap_or_default().to_owned();
+    let (name, unit) = (process_file(proc, &pid, "comm"), unit_of(proc, &pid));
     if unit == crate::paths::SERVER_UNIT {
         return PortUse::Ours;
     }
@@ -73,6 +79,16 @@ fn holder(proc: &Path, inode: u64) -> PortUse {
         String::new()
     };
     PortUse::Taken(format!("{name} (pid {pid}){unit}"))
+}
+
+fn process_file(proc: &Path, pid: &str, name: &str) -> String {
+    let text = std::fs::read_to_string(proc.join(pid).join(name)).unwrap_or_default();
+    text.trim().to_owned()
+}
+
+fn unit_of(proc: &Path, pid: &str) -> String {
+    let group = process_file(proc, pid, "cgroup");
+    group.rsplit('/').next().unwrap_or_default().to_owned()
 }
 
 fn pid_of(proc: &Path, inode: u64) -> Option<String> {

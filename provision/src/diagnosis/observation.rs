@@ -19,6 +19,7 @@ use crate::command::Hint;
 use crate::config::{ByteSize, ClusterId, MemberId};
 use crate::host::disk::data_origin::MissingFileSystem;
 use crate::host::maintenance::{LastDefrag, RunHistory};
+use crate::host::records::last_start::SinceLastStart;
 use crate::host::systemd::UnitReport;
 use crate::membership::repair::LastRepair;
 use crate::paths::SERVER_UNIT;
@@ -67,6 +68,8 @@ pub(crate) struct Observation {
     /// `None` on a host without systemd.
     pub(crate) units: Option<Observed<Vec<Unit>>>,
     pub(crate) obstacles: Obstacles,
+    /// `None` on a host without systemd.
+    pub(crate) since_last_start: Option<Observed<SinceLastStart>>,
     /// The file systems of the data and of the log.
     pub(crate) disks: Vec<Disk>,
     /// The mount points of the full file systems that the jobs write to.
@@ -247,6 +250,8 @@ pub(crate) struct Unit {
     pub(crate) state: UnitReport,
     /// For a timer: how the last run of its service has failed.
     pub(crate) job_failure: Option<String>,
+    /// For a timer: its service, if that is masked.
+    pub(crate) masked_job: Option<String>,
 }
 
 /// What may keep the server from serving.
@@ -254,6 +259,8 @@ pub(crate) struct Unit {
 pub(crate) struct Obstacles {
     /// One of the server's ports, and the other process that listens on it.
     pub(crate) taken_port: Option<String>,
+    /// The enabled service whose main process that is.
+    pub(crate) competing_service: Option<String>,
     /// An address that the server listens on, but that the host does not have.
     pub(crate) missing_listen_address: Option<IpAddr>,
     /// Likewise for the address of its peer URL, which may also be that of a NAT gateway.

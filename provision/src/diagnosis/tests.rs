@@ -79,7 +79,7 @@ pub(crate) fn healthy_host() -> Observation {
         units: Some(Ok(vec![Unit {
             is_wanted: true,
             state,
-            job_failure: None,
+            ..Unit::default()
         }])),
         ..Observation::default()
     };
@@ -654,10 +654,6 @@ fn any_missing_evidence_withholds_healthy() {
         ),
         (Claim::StaysUp, judge(|evidence| evidence.crashes = Some(Err(why())))),
         (Claim::CanStart, judge(|evidence| evidence.denied = Some(Err(why())))),
-        (
-            Claim::CanStart,
-            judge(|evidence| evidence.untried_drop_in = Some(Ok(Some(why())))),
-        ),
         (Claim::Applications, judge(|evidence| evidence.access = Err(why()))),
         (
             Claim::Backups,
@@ -963,4 +959,116 @@ fn deployed_host_is_never_advised_to_change_its_own_settings() {
             assert!(!local.iter().any(|words| next.contains(words)), "{next}");
         }
     }
+}
+
+fn can_start(diagnosis: &Diagnosis) -> &Verdict {
+    let mut claims = diagnosis.claims.iter();
+    &claims
+        .find(|judged| judged.claim == Claim::CanStart)
+        .expect("the claim")
+        .verdict
+}
+
+/// A proven host with a recorded start. One of its two drop-ins may be new.
+fn host_with_drop_ins(is_changed: bool) -> Observation {
+    use crate::host::records::last_start::{Change, SinceLastStart};
+    let change = Change {
+        property: "LimitAS".to_owned(),
+        path: "/new.conf".to_owned(),
+    };
+    let mut host = proven_host();
+    host.since_last_start = Some(Ok(SinceLastStart {
+        is_recorded: true,
+        changes: Vec::from_iter(is_changed.then_some(change)),
+        drop_ins: vec![("/old.conf".to_owned(), vec!["MemoryMax".to_owned()])],
+    }));
+    host
+}
+
+#[test]
+fn only_a_change_since_the_last_start_leaves_the_next_one_unproven() {
+    for is_stopped in [false, true] {
+        for is_changed in [false, true] {
+            let mut host = host_with_drop_ins(is_changed);
+            if is_stopped {
+                stop(&mut host);
+            }
+            let diagnosis = judge_host(host);
+            assert_eq!(*can_start(&diagnosis) == Verdict::Proven, !is_changed);
+            assert_eq!(diagnosis.sentence().contains("LimitAS of /new.conf"), is_changed);
+            assert!(!diagnosis.headline().contains("/old.conf"));
+        }
+    }
+}
+
+#[test]
+fn failure_of_unknown_cause_names_the_changes_and_the_drop_ins() {
+    let faults: [fn(&mut Observation); 5] = [
+        |host| {
+            stop(host);
+            let server = server_of(host);
+            (server.failure, server.errno) = (Some("failed".to_owned()), Some(12));
+        },
+        |host| {
+            (host.condition, host.member) = (Condition::NoLeader, None);
+            host.probe.as_mut().expect("a probe").client = Err(Reason::Unresponsive.with("closed"));
+        },
+        |host| {
+            (host.condition, host.member) = (Condition::Unknown("timed out".to_owned()), None);
+            host.probe.as_mut().expect("a probe").client = Err(Reason::TimedOut.with("timed out"));
+        },
+        |host| host.extended.evidence.as_mut().expect("evidence").crashes = Some(Ok(3)),
+        |host| {
+            let access = &mut host.extended.evidence.as_mut().expect("evidence").access;
+            access.as_mut().expect("access").endpoint_error = Some("timed out".to_owned());
+        },
+    ];
+    for fault in faults {
+        let mut host = host_with_drop_ins(true);
+        fault(&mut host);
+        let sentence = judge_host(host).sentence();
+        let suspects = "LimitAS of /new.conf; the drop-in /old.conf sets MemoryMax";
+        assert!(sentence.contains(suspects), "{sentence}");
+    }
+}
+
+#[test]
+fn stopped_server_is_not_started_against_a_known_obstacle() {
+    fn deny(host: &mut Observation) {
+        host.obstacles.denied = vec![DeniedPath {
+            path: "/data".to_owned(),
+            fix: AccessFix::OwnerMode,
+        }];
+    }
+    let advice = |obstacle: fn(&mut Observation)| {
+        let mut host = host_with_drop_ins(false);
+        stop(&mut host);
+        obstacle(&mut host);
+        let diagnosis = judge_host(host);
+        assert_eq!(diagnosis.findings.len(), 1, "{diagnosis:?}");
+        let is_refuted = matches!(can_start(&diagnosis), Verdict::Refuted(_));
+        let command = diagnosis.findings[0].remedy.command().to_string();
+        assert_eq!(is_refuted, command != "systemctl start holdfast");
+        command
+    };
+
+    assert_eq!(
+        advice(|host| server_of(host).is_masked = true),
+        "systemctl unmask holdfast.service"
+    );
+    assert_eq!(advice(deny), "chmod u+rwX /data");
+    let with_other_owner = advice(|host| {
+        deny(host);
+        host.obstacles.dirs_with_wrong_owner = vec!["/data".to_owned()];
+    });
+    assert_eq!(with_other_owner, "chown -R holdfast: /data/");
+    let with_etcd = advice(|host| {
+        host.obstacles.taken_port = Some("port 2379 is taken".to_owned());
+        host.obstacles.competing_service = Some("etcd.service".to_owned());
+    });
+    assert_eq!(with_etcd, "systemctl disable --now etcd.service");
+
+    // The kernel allows every access.
+    let with_stray_file = advice(|host| host.obstacles.dirs_with_wrong_owner = vec!["/data".to_owned()]);
+    assert_eq!(with_stray_file, "systemctl start holdfast");
 }

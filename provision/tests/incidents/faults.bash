@@ -80,6 +80,46 @@ add_bad_drop_in() {
     restart_server "$1"
 }
 
+# mask_unit NODE UNIT: systemctl refuses to mask a unit whose file is in /etc.
+mask_unit() {
+    on "$1" ln -sf /dev/null "/etc/systemd/system/$2"
+    on "$1" systemctl daemon-reload
+}
+
+enable_rival() {
+    write_lines "$1" /etc/systemd/system/rival.service '[Service]' \
+        'ExecStart=systemd-socket-activate --accept --listen=0.0.0.0:2379 /bin/true' '[Install]' WantedBy=multi-user.target
+    on "$1" systemctl enable --now rival
+}
+
+limit_all_services() {
+    write_lines "$1" /etc/systemd/system/service.d/baseline.conf '[Service]' LimitAS=4G
+    on "$1" systemctl daemon-reload
+    wait_for_headline "$1" '^Not proven & LimitAS' "$HEADLINE_SECONDS" || fail "the limit is not named: $OUTPUT"
+}
+
+# Each harmless change is in doubt until the server has started with it.
+changes_of_the_unit_are_named() {
+    wait_for invocation "$1" cat /var/lib/provision/last-start.json
+    on "$1" systemctl set-property --runtime holdfast CPUWeight=200
+    write_lines "$1" "$DROP_IN" '[Service]' Environment=PASSWORD=hunter2
+    on "$1" systemctl daemon-reload
+    wait_for_headline "$1" '^Not proven & CPUWeight & Environment & !hunter2' "$HEADLINE_SECONDS" || fail "not named: $OUTPUT"
+    on "$1" systemctl restart holdfast
+    wait_until_healthy
+
+    # Without a daemon-reload, the restart does not try the edit.
+    write_lines "$1" "$DROP_IN" '[Service]' Environment=PASSWORD=hunter3
+    on "$1" systemctl restart holdfast
+    wait_for "$(on "$1" systemctl show --value --property=InvocationID holdfast)" "$1" cat /var/lib/provision/last-start.json
+    wait_for_headline "$1" '^Not proven & Environment' "$HEADLINE_SECONDS" || fail "the edit counts as tried: $OUTPUT"
+
+    on "$1" rm "$DROP_IN"
+    on "$1" systemctl daemon-reload
+    signal_server "$1" KILL
+    wait_until_healthy
+}
+
 remove_drop_in() {
     on "$1" rm "$DROP_IN"
     [[ $ACTION != *daemon-reload* ]] || on "$1" systemctl daemon-reload

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::Observer;
 use crate::config::LeafRole;
 use crate::diagnosis::evidence::{AccessFix, DeniedPath};
-use crate::host::{Credentials, HostError, file_error, systemd};
+use crate::host::{Credentials, HostError, systemd};
 use crate::paths;
 use crate::pki::CertDir;
 
@@ -47,29 +47,6 @@ fn required_programs(commands: &str) -> impl Iterator<Item = &str> {
         .split("{ path=")
         .filter(|command| command.contains("ignore_errors=no"));
     required.filter_map(|command| Some(command.split_once(" ;")?.0).filter(|path| path.starts_with('/')))
-}
-
-/// A drop-in of the operator that is newer than the running server. Only a start shows whether it works.
-pub(super) fn untried_drop_in() -> Result<Option<String>, HostError> {
-    let dir = Path::new(paths::UNIT_DIR).join(format!("{}.d", paths::SERVER_UNIT));
-    let entries = match std::fs::read_dir(&dir) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        entries => entries.map_err(file_error("read", dir.display()))?,
-    };
-
-    let uptime = systemd::time_since_start(paths::SERVER_UNIT)?;
-    for entry in entries {
-        let path = entry.map_err(file_error("read", dir.display()))?.path();
-        if path.extension() != Some("conf".as_ref()) || path == Path::new(paths::PROGRAM_DROP_IN) {
-            continue;
-        }
-        let modified = path.symlink_metadata().and_then(|metadata| metadata.modified());
-        let age = modified.map_err(file_error("examine", path.display()))?.elapsed();
-        if age.is_ok_and(|age| age < uptime) {
-            return Ok(Some(path.display().to_string()));
-        }
-    }
-    Ok(None)
 }
 
 /// Missing data and certificates have their own findings, so they are left out.

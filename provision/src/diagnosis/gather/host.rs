@@ -26,6 +26,7 @@ use crate::host::disk::measure::existing_ancestor;
 use crate::host::maintenance::{LastDefrag, RunHistory};
 use crate::host::network::addresses::missing_address;
 use crate::host::records::deployed;
+use crate::host::records::last_start::SinceLastStart;
 use crate::host::systemd::UnitReport;
 use crate::host::{MemberDirs, can_format_data_disk, is_data_disk_unmounted, maintenance, systemd};
 use crate::pki::expiry::first_to_expire;
@@ -129,6 +130,11 @@ pub(super) fn taken_port(spec: &Spec, server: &UnitReport) -> Option<String> {
     is_not_listening.then(|| checks::taken_port(spec))?
 }
 
+pub(super) fn untried_drop_in(since: &Observed<SinceLastStart>) -> Observed<Option<String>> {
+    let mut paths = since.as_ref()?.changes.iter().map(|change| &change.path);
+    Ok(paths.find(|path| path.contains(".d/")).cloned())
+}
+
 pub(super) fn first_boot() -> Option<FirstBoot> {
     if first_boot_state::is_running() {
         return Some(FirstBoot::Running);
@@ -150,6 +156,7 @@ pub(super) fn units(spec: &Spec) -> Observed<Vec<Unit>> {
             is_wanted: unit.enabled,
             state: state.clone(),
             job_failure: job.and_then(|job| job.failure.clone()),
+            masked_job: job.filter(|job| job.is_masked).map(|job| job.name.clone()),
         }
     });
 
@@ -227,7 +234,9 @@ fn mount_point(dir: &Path) -> PathBuf {
 /// Completes the obstacles to a start with those that are found at every time.
 pub(super) fn obstacles(spec: &Spec, taken_port: Option<String>, to_start: Obstacles) -> Obstacles {
     let listen_urls = [&spec.listen.client, &spec.listen.peer, &spec.listen.metrics];
+    let taken_port = taken_port.or(to_start.taken_port);
     Obstacles {
+        competing_service: taken_port.as_ref().and_then(|_| checks::competing_service(spec)),
         taken_port,
         missing_listen_address: listen_urls.into_iter().flatten().find_map(missing_address),
         missing_peer_address: own_peer(spec).and_then(|url| missing_address(&url.parse().ok()?)),
@@ -253,6 +262,7 @@ pub(super) fn obstacles_to_start(observer: Observer<'_>, process: Option<u32>, d
     let is_in_tls_dir = |path: &String| Path::new(path).parent() == Some(spec.tls.dir.as_path());
     let denied_paths = denied.iter().map(|denied| denied.path.clone());
     Obstacles {
+        taken_port: process.is_none().then(|| checks::taken_port(spec)).flatten(),
         dirs_with_wrong_owner: dirs_with_wrong_owner(dirs),
         unreadable_files: denied_paths.filter(is_in_tls_dir).collect(),
         denied,

@@ -29,6 +29,7 @@ use crate::command::{CommandError, Failure};
 use crate::config::{Spec, Stage};
 use crate::host::facts::recorded_state;
 use crate::host::os_update::kernel_fallback;
+use crate::host::records::last_start;
 use crate::host::records::state::State;
 use crate::host::systemd::UnitReport;
 use crate::host::{MemberDirs, RealHost, ServerBinary, systemd};
@@ -101,6 +102,8 @@ impl<'a> Observer<'a> {
         let full_mounts = host::full_mounts(spec, &mut errors);
         let last_repair = errors.keep(LastRepair::read()).flatten();
         let state = errors.keep(read_state()).unwrap_or_default();
+        let since_last_start =
+            has_systemd.then(|| last_start::compare(&state, self.dirs.data).map_err(|error| error.to_string()));
         let stage = state.cluster.as_ref().map(|record| record.stage);
         let has_served = stage.map_or(state.has_had_store == Some(true), |stage| stage == Stage::Member);
         let deployed_users = is_full.then(|| errors.keep(evidence::deployed_users())?).flatten();
@@ -130,7 +133,6 @@ impl<'a> Observer<'a> {
         // Meanwhile, this thread reads the remaining files.
         let find_denied = || file_access::denied_paths(self, process).map_err(|error| error.to_string());
         let denied = tests_start.then(find_denied);
-        let untried_drop_in = tests_start.then(|| file_access::untried_drop_in().map_err(|error| error.to_string()));
         let (rotation, server_version) = if is_extended {
             let inventory = errors.keep(PkiInventory::read(spec, &pki::host_name(), now));
             let version = process.map(|process| ServerBinary::version_at(format!("/proc/{process}/exe").as_ref()));
@@ -157,7 +159,7 @@ impl<'a> Observer<'a> {
                 commit,
                 crashes: crashes.map(Part::wait),
                 denied: denied.clone(),
-                untried_drop_in,
+                untried_drop_in: since_last_start.as_ref().map(host::untried_drop_in),
                 access,
                 operation: operation.and_then(Part::wait),
                 is_in_bucket: bucket.clone().map(|bucket| bucket?.has_backup),
@@ -218,6 +220,7 @@ impl<'a> Observer<'a> {
             probe: Some(members.probe),
             units,
             obstacles: host::obstacles(spec, taken_port, to_start),
+            since_last_start,
             disks: files.disks,
             full_mounts,
             certificates: files.certificates,

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use provision_base::text::list_words;
 
-use super::server::{access_remedy, with_log_lines};
+use super::server::with_log_lines;
 use super::server_log;
+use super::start::{changes, since_last_start, with_suspects};
 use crate::applications::{AccessRules, ManagedUser, WantedAccess, compare_access, implied_users};
 use crate::diagnosis::evidence::{Access, Claim, Evidence, JudgedClaim, Verdict};
 use crate::diagnosis::observation::{Cure, Drift, Observed};
 use crate::diagnosis::{
-    BackupAge, Diagnosis, Finding, Look, Member, Observation, Permits, Remedy, Situation, State, Step,
+    BackupAge, Condition, Diagnosis, Finding, Look, Member, Observation, Permits, Remedy, Situation, State, Step,
 };
 
 /// A server that has crashed this often within the window is in a crash loop. Fewer crashes may have separate causes.
@@ -74,9 +75,9 @@ impl Claim {
                 return Some(Gap::NoSystemd);
             }
             Claim::StaysUp => error_of(evidence.crashes.as_ref()),
-            Claim::CanStart => match &evidence.untried_drop_in {
-                Some(Ok(Some(path))) => return Some(Gap::UntriedDropIn(format!("{path} is newer than the server"))),
-                untried => error_of(evidence.denied.as_ref()).or(error_of(untried.as_ref())),
+            Claim::CanStart => match changes(observation) {
+                Some(changes) => return Some(Gap::ChangedSinceStart(changes)),
+                None => error_of(evidence.denied.as_ref()).or(error_of(observation.since_last_start.as_ref())),
             },
             Claim::Applications => match &evidence.access {
                 Ok(access) if !has_file_users && access.lacks_reference() => return Some(Gap::NoClientRecord),
@@ -101,7 +102,7 @@ enum Gap {
     NoSystemd,
     NoBackupHere,
     NoClientRecord,
-    UntriedDropIn(String),
+    ChangedSinceStart(String),
 }
 
 impl Access {
@@ -114,7 +115,7 @@ impl Access {
 impl Gap {
     fn reason(&self) -> &str {
         match self {
-            Gap::Error(why) | Gap::OtherRelease(why) | Gap::UntriedDropIn(why) => why,
+            Gap::Error(why) | Gap::OtherRelease(why) | Gap::ChangedSinceStart(why) => why,
             Gap::NoClientRecord => "it has no record of a finished deployment",
             Gap::NoSystemd => "systemd does not run there",
             Gap::NoBackupHere => "it has no backup yet, and does not see those of the other hosts",
@@ -127,8 +128,8 @@ impl Situation {
     pub(crate) fn diagnose_with_claims(&self) -> Diagnosis {
         let mut found = self.findings();
         for (member, observation, evidence) in self.evidence() {
-            found.extend(crash_loop(member, evidence));
-            found.extend(cannot_start(member, observation, evidence));
+            found.extend(crash_loop(member, observation, evidence));
+            found.extend(self.cannot_start(member, observation));
             found.extend(
                 self.lost_address(member, evidence)
                     .or_else(|| self.blocked_endpoint(member, observation, evidence)),
@@ -152,7 +153,7 @@ impl Situation {
 
         let claims = Vec::from_iter(Claim::ALL.map(|claim| self.judge(claim, &found)));
         if found.iter().all(|finding| !finding.state.affects_service()) {
-            found.extend(self.unproven(&claims));
+            found.extend(self.unproven(&claims, &found));
         }
         Diagnosis {
             claims,
@@ -168,7 +169,7 @@ impl Situation {
 
     fn judge(&self, claim: Claim, found: &[Finding]) -> JudgedClaim {
         let refutation = found.iter().find(|finding| claim.is_refuted_by(finding.state));
-        let gap = self.gaps(claim).next();
+        let gap = self.gaps(claim, found).next();
         let verdict = match (refutation, gap) {
             (Some(finding), _) => Verdict::Refuted(finding.summary()),
             (None, Some((member, gap))) => Verdict::Unknown(format!("{}: {}", member.name, gap.reason())),
@@ -178,7 +179,7 @@ impl Situation {
     }
 
     /// The hosts that lack the evidence for `claim`, and why. Without a file, the claims are about this host alone.
-    fn gaps(&self, claim: Claim) -> impl Iterator<Item = (&Member, Gap)> {
+    fn gaps<'a>(&'a self, claim: Claim, found: &'a [Finding]) -> impl Iterator<Item = (&'a Member, Gap)> {
         let count = if self.file.is_some() { self.members.len() } else { 1 };
         let lacks_backup = claim == Claim::Backups && !self.observations().any(knows_backup);
         self.members.iter().take(count).filter_map(move |member| {
@@ -187,6 +188,11 @@ impl Situation {
                 (Some(observation), _) if member.is_serving() => claim
                     .missing_evidence(observation, self.deployed.users.is_some())
                     .or(lacks_backup.then_some(Gap::NoBackupHere))?,
+                (Some(observation), _)
+                    if claim == Claim::CanStart && is_comparable_while_stopped(member, observation, found) =>
+                {
+                    claim.missing_evidence(observation, false)?
+                }
                 _ => Gap::Error("it is not seen to serve".to_owned()),
             };
             Some((member, gap))
@@ -194,12 +200,12 @@ impl Situation {
     }
 
     /// One finding for each reason, because one error often leaves several claims unknown.
-    fn unproven(&self, claims: &[JudgedClaim]) -> Vec<Finding> {
+    fn unproven(&self, claims: &[JudgedClaim], found: &[Finding]) -> Vec<Finding> {
         let is_unknown = |judged: &&JudgedClaim| matches!(judged.verdict, Verdict::Unknown(_));
         let mut seen = Vec::new();
         let mut findings = Vec::new();
         for JudgedClaim { claim, .. } in claims.iter().filter(is_unknown) {
-            for (member, gap) in self.gaps(*claim) {
+            for (member, gap) in self.gaps(*claim, found) {
                 if seen.contains(&(&member.name, gap.clone())) {
                     continue;
                 }
@@ -208,8 +214,8 @@ impl Situation {
                     Gap::OtherRelease(_) => self.check_again_after("install one release here and on all hosts"),
                     Gap::NoSystemd => self.check_again_after("check that with whatever runs the server"),
                     Gap::NoClientRecord => self.check_again_after("deploy the cluster's file again"),
-                    Gap::UntriedDropIn(_) => {
-                        self.check_again_after("check that drop-in, or wait for the next planned restart")
+                    Gap::ChangedSinceStart(_) => {
+                        self.check_again_after("undo that change, or try it with a planned restart")
                     }
                     Gap::NoBackupHere => Remedy::new(Step::start_unit("holdfast-backup")),
                 };
@@ -340,7 +346,10 @@ impl Situation {
             "the applications' endpoint does not respond",
             "they probably cannot connect",
         );
-        Some(Finding::on(&member.name, State::AccessDiffers, cause, effect, remedy).detail(error))
+        Some(
+            Finding::on(&member.name, State::AccessDiffers, cause, effect, remedy)
+                .detail(with_suspects(error, observation)),
+        )
     }
 
     fn empty_bucket(&self, found: &[Finding]) -> Option<Finding> {
@@ -397,10 +406,13 @@ fn stalled_writes(member: &Member, observation: &Observation, evidence: &Evidenc
         ("no entry is committed", with_log_lines(remedy, observation))
     };
     let effect = "writes through that member fail";
-    Some(Finding::on(&member.name, State::WritesStalled, cause, effect, remedy.on(&[member])).detail(error))
+    Some(
+        Finding::on(&member.name, State::WritesStalled, cause, effect, remedy.on(&[member]))
+            .detail(with_suspects(error, observation)),
+    )
 }
 
-fn crash_loop(member: &Member, evidence: &Evidence) -> Option<Finding> {
+fn crash_loop(member: &Member, observation: &Observation, evidence: &Evidence) -> Option<Finding> {
     let Some(Ok(crashes @ CRASHES_MIN..)) = evidence.crashes else {
         return None;
     };
@@ -409,17 +421,15 @@ fn crash_loop(member: &Member, evidence: &Evidence) -> Option<Finding> {
         .or("once the cause is corrected", Step::ResetCrashCount);
     let (cause, effect) = ("the server keeps crashing", "its clients get errors each time");
     let finding = Finding::on(&member.name, State::CrashLoop, cause, effect, remedy.on(&[member]));
-    Some(finding.detail(format!(
-        "{crashes} restarts within {} minutes",
-        CRASH_WINDOW.as_secs() / 60
-    )))
+    let restarts = format!("{crashes} restarts within {} minutes", CRASH_WINDOW.as_secs() / 60);
+    Some(finding.detail(with_suspects(restarts, observation)))
 }
 
-fn cannot_start(member: &Member, observation: &Observation, evidence: &Evidence) -> Option<Finding> {
-    let (paths, remedy) = access_remedy(observation, evidence.denied.as_ref()?.as_ref().ok()?)?;
-    let (cause, effect) = (
-        "the server lacks the permission for a file",
-        "it would not return after a restart or a reboot",
-    );
-    Some(Finding::on(&member.name, State::CannotStart, cause, effect, remedy.on(&[member])).detail(paths))
+/// Whether the member is only stopped, and has started before. A finding that precedes `State::Unknown` may keep it down.
+fn is_comparable_while_stopped(member: &Member, observation: &Observation, found: &[Finding]) -> bool {
+    let has_cause = |finding: &Finding| finding.state < State::Unknown && finding.hosts.contains(&member.name);
+    member.condition == Condition::Stopped
+        && since_last_start(observation).is_some_and(|since| since.is_recorded)
+        && observation.obstacles.denied.is_empty()
+        && !found.iter().any(has_cause)
 }

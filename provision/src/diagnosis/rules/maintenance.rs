@@ -4,6 +4,7 @@ use std::path::Path;
 
 use provision_base::text::pluralize;
 
+use super::start::unmask;
 use crate::backup::is_lack_of_space;
 use crate::desired::{ARCHIVE_UNIT, BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER, REPAIR_TIMER};
 use crate::diagnosis::observation::{Backups, Cure, Drift, Unit};
@@ -117,6 +118,18 @@ impl HostRules<'_> {
         for unit in self.observation.units() {
             let name = unit.state.name.as_str();
             let restore_files = self.remedy_for_unit_files(name);
+            let masked = unit
+                .state
+                .is_masked
+                .then_some(&unit.state.name)
+                .into_iter()
+                .chain(&unit.masked_job);
+            let masked = Vec::from_iter(masked.cloned());
+            if let Some(first) = masked.first() {
+                let cause = format!("{first} is masked");
+                self.add(State::Degraded, &cause, "", "systemd cannot start it", unmask(masked));
+                continue;
+            }
             if !unit.is_as_wanted() {
                 let (problem, remedy) = unit_problem(unit);
                 let remedy = restore_files.clone().unwrap_or(remedy);

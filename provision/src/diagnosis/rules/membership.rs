@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use provision_base::text::list_words;
 
+use super::start::{changes, with_suspects};
 use super::{is_explained, server_log};
 use crate::client::Alarm;
 use crate::client::net::{NoResponse, Reason};
@@ -252,7 +253,8 @@ impl Situation {
             &self.effect_of_absence(),
             remedy,
         );
-        finding.detail(if is_disabled { "its unit is disabled" } else { "" })
+        let disabled = is_disabled.then(|| "its unit is disabled".to_owned());
+        finding.detail(Vec::from_iter(disabled.into_iter().chain(observation.and_then(changes))).join("; "))
     }
 
     /// Every host has reported, and too few have data for a quorum.
@@ -502,5 +504,10 @@ fn unobservable(hidden: &[&Member], state: State, effect: &str) -> Finding {
         effect,
         remedy,
     )
-    .detail(why)
+    .detail(
+        first
+            .observation
+            .as_ref()
+            .map_or(why.to_owned(), |own| with_suspects(why, own)),
+    )
 }

@@ -15,6 +15,7 @@ mod mounts;
 mod moved;
 mod network;
 mod server;
+mod start;
 mod store;
 
 use provision_base::text::pluralize;

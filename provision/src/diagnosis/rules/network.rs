@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use provision_base::text::list_words;
 
 use super::is_explained;
+use super::start::with_suspects;
 use crate::client::net::{NoResponse, Reason};
 use crate::config::{HttpUrl, TimeSpan};
 use crate::diagnosis::observation::Probe;
@@ -190,6 +191,9 @@ impl Situation {
                 port.describe(probe)
             )),
         };
+
+        // The server's unit can filter connections too.
+        let target = targets[0].observation.as_ref();
         Finding::about(
             &concerned,
             state,
@@ -197,7 +201,7 @@ impl Situation {
             &effect,
             remedy,
         )
-        .detail(error)
+        .detail(target.map_or(error.to_string(), |target| with_suspects(error, target)))
     }
 
     /// The members whose clocks differ from that of the majority.

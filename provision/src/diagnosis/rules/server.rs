@@ -1,12 +1,10 @@
 //! The causes on a member's own host that stop its server, or will.
 
 use nix::errno::Errno;
-use provision_base::text::list_words;
 
 use super::server_log;
+use super::start::{since_last_start, with_suspects};
 use crate::client::net::Reason;
-use crate::diagnosis::evidence::{AccessFix, DeniedPath};
-use crate::diagnosis::observation::Obstacles;
 use crate::diagnosis::{Condition, Finding, Look, Member, Observation, Remedy, Situation, State, Step};
 use crate::host::systemd::UnitReport;
 use crate::paths;
@@ -61,7 +59,6 @@ impl Situation {
                 remedy.on(&[member]),
             )
         };
-        let start = Remedy::new(self.start_server());
 
         if obstacles.is_suspended {
             return Some(
@@ -78,29 +75,23 @@ impl Situation {
                     .peer_error
                     .as_ref()
                     .is_none_or(|error| error.reason != Reason::Certificate);
-            return is_silent.then(|| self.silent_server(member, observation).detail(error));
+            return is_silent.then(|| {
+                self.silent_server(member, observation)
+                    .detail(with_suspects(error, observation))
+            });
         }
-        if let Some(port) = &obstacles.taken_port {
-            return Some(finding("a port of the server is in use", start.after("stop that process")).detail(port));
-        }
-        if let Some(address) = obstacles.missing_listen_address {
-            let remedy = start.after_edit("give the host that address, or correct its listen settings");
-            return Some(
-                finding("the server cannot listen", remedy).detail(format!("the host lacks the address {address}")),
-            );
-        }
-        if obstacles.is_disk_unmounted {
-            return Some(finding(
-                "the data disk is not mounted",
-                start
-                    .after("check that the disk is attached")
-                    .or("if the disk was replaced", self.recovery()),
-            ));
+        if let Some(obstacle) = self.start_obstacle(member) {
+            return Some(obstacle.finding(member, State::ServerFailed, &self.effect_of_absence()));
         }
 
         let failure = server.failure.as_ref()?;
+        let start = Remedy::new(self.start_server());
+        if has_failed_with(observation, &[Errno::EROFS]) {
+            let remedy = start.after("check the disk, and mount it writable");
+            return Some(finding("the server's file system is read-only", remedy).detail(failure));
+        }
         let (cause, remedy) = explain_failure(observation, server, start);
-        Some(finding(&cause, remedy).detail(failure))
+        Some(finding(&cause, remedy).detail(with_suspects(failure, observation)))
     }
 
     /// It may still serve its connected clients, and it may be unable to start again, so a restart could do harm. If it
@@ -130,33 +121,8 @@ impl Situation {
     }
 }
 
-/// The cause of a failed server, and its remedy.
+/// The description and the remedy of a failure whose cause is not established.
 fn explain_failure(observation: &Observation, server: &UnitReport, start: Remedy) -> (String, Remedy) {
-    let Obstacles {
-        dirs_with_wrong_owner,
-        denied,
-        ..
-    } = &observation.obstacles;
-
-    let may_lack_permission = server.errno.is_none() || has_failed_with(observation, &[Errno::EACCES, Errno::EPERM]);
-    if may_lack_permission && !dirs_with_wrong_owner.is_empty() {
-        // With the slash, chown follows a directory that is a link, but no link inside it.
-        let is_dir = |path: &str| !path.ends_with(".wal") && !path.ends_with(".tmp") && !path.ends_with(".json");
-        let with_slash = |path: &String| if is_dir(path) { format!("{path}/") } else { path.clone() };
-        let dirs = dirs_with_wrong_owner.iter().map(with_slash);
-        let chown = Step::OwnTrees(dirs.collect());
-        return ("the server's files have the wrong owner".to_owned(), Remedy::new(chown));
-    }
-    if may_lack_permission && let Some((paths, remedy)) = access_remedy(observation, denied) {
-        return (format!("the server lacks the permission for {paths}"), remedy);
-    }
-    if has_failed_with(observation, &[Errno::EROFS]) {
-        return (
-            "the server's file system is read-only".to_owned(),
-            start.after("check the disk, and mount it writable"),
-        );
-    }
-
     // Without an error of the operating system or a signal, a setting is the likely cause.
     let suspects_setting = server.errno.is_none() && !server.was_killed;
     if let Some(Ok(drift)) = &observation.extended.drift
@@ -174,39 +140,16 @@ fn explain_failure(observation: &Observation, server: &UnitReport, start: Remedy
             remedy,
         );
     }
-    let drop_ins = list_words(&operator_drop_ins(server));
-    if suspects_setting && !drop_ins.is_empty() {
-        let remedy = start.after("correct the cause, which may be that drop-in, and run systemctl daemon-reload");
-        return (format!("the server, with the drop-in {drop_ins}, has failed"), remedy);
-    }
-    (
-        "the server has failed".to_owned(),
-        start.after("correct that, if it still applies"),
-    )
-}
 
-/// The paths that need the same fix as the first one, in words, and that fix.
-pub(super) fn access_remedy(observation: &Observation, denied: &[DeniedPath]) -> Option<(String, Remedy)> {
-    let fix = denied.first()?.fix;
-    let paths = Vec::from_iter(denied.iter().filter(|other| other.fix == fix).map(|other| &other.path));
-    let words = list_words(&paths);
-
-    // What provision has written, it can write again.
-    if let Some(drift) = observation.drift()
-        && paths.iter().any(|path| drift.paths.contains(path))
-        && let Some(cure) = drift.cure()
-    {
-        return Some((words, cure));
-    }
-
-    if fix == AccessFix::Operator {
-        let action = format!("make {words} available to the server's user");
-        return Some((words, Remedy::look(Look::Status(None)).after(action)));
-    }
-    Some((
-        words,
-        Remedy::new(Step::GrantAccess(fix, paths.into_iter().cloned().collect())),
-    ))
+    // A start uses the unit as systemd has last loaded it.
+    let has_suspects =
+        since_last_start(observation).is_some_and(|since| !since.changes.is_empty() || !since.drop_ins.is_empty());
+    let action = if has_suspects {
+        "correct the cause, which may be among those, and run systemctl daemon-reload"
+    } else {
+        "correct that, if it still applies"
+    };
+    ("the server has failed".to_owned(), start.after(action))
 }
 
 /// Adds the evidence for a finding whose cause is unknown.
@@ -220,13 +163,4 @@ pub(super) fn has_failed_with(observation: &Observation, errors: &[Errno]) -> bo
     failed
         .and_then(|server| server.errno)
         .is_some_and(|errno| errors.contains(&Errno::from_raw(errno)))
-}
-
-fn operator_drop_ins(server: &UnitReport) -> Vec<&String> {
-    let is_operators = |path: &&String| {
-        let is_ours =
-            [paths::PROGRAM_DROP_IN, paths::TRIAL_DROP_IN].contains(&path.as_str()) || path.starts_with("/usr/");
-        path.contains("/system/holdfast.service.d/") && !is_ours
-    };
-    server.drop_ins.iter().filter(is_operators).collect()
 }

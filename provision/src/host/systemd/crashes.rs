@@ -22,16 +22,8 @@ enum Event {
     RestartScheduled(Duration),
 }
 
-/// How long ago the unit's main process has started.
-pub(crate) fn time_since_start(name: &str) -> Result<Duration, HostError> {
-    const KEY: &str = "ExecMainStartTimestampMonotonic";
-    let started = property(&show(name, &format!("--property={KEY}"))?, KEY).parse();
-    let started = started.map_err(|_| not_shown("systemd", format!("{KEY} of {name}")))?;
-    Ok(time_since_boot()?.saturating_sub(Duration::from_micros(started)))
-}
-
 /// The monotonic clock is not affected by a change of the date.
-fn time_since_boot() -> Result<Duration, HostError> {
+pub(super) fn time_since_boot() -> Result<Duration, HostError> {
     let now = clock_gettime(ClockId::CLOCK_MONOTONIC).map_err(|errno| file_error("read", "the clock")(errno.into()))?;
     Ok(now.into())
 }

@@ -18,7 +18,7 @@ use crate::host::{HostError, Target, file_error};
 /// Has the hash of each drop-in of an image, by its path.
 pub(crate) const IMAGE_RECORD: &str = "/usr/lib/holdfast/image-drop-ins.json";
 /// Generators are programs of packages. systemd empties their directories at each reload.
-const GENERATED: &str = "/run/systemd/generator";
+pub(crate) const GENERATED: &str = "/run/systemd/generator";
 const DPKG: &str = "/usr/bin/dpkg";
 const RPM: &str = "/usr/bin/rpm";
 
@@ -32,10 +32,14 @@ pub(crate) enum Origin {
 
 type Hashes = BTreeMap<String, Sha256Hex>;
 
-pub(crate) fn find(target: &Target, path: &str, text: &str) -> Result<Origin, HostError> {
+/// Whether `provision` has written the drop-in, outside a plan.
+pub(crate) fn is_own(path: &str, text: &str) -> bool {
     let is_description = path == DESCRIPTION_DROP_IN && parse_directives(text).iter().all(|it| it.key == "Description");
-    let is_own = is_description || binaries::is_own_drop_in(path, text) || data_move::is_guard(path, text);
-    if is_own || path.starts_with(GENERATED) {
+    is_description || binaries::is_own_drop_in(path, text) || data_move::is_guard(path, text)
+}
+
+pub(crate) fn find(target: &Target, path: &str, text: &str) -> Result<Origin, HostError> {
+    if is_own(path, text) || path.starts_with(GENERATED) {
         return Ok(Origin::Intact);
     }
 

@@ -4,6 +4,7 @@ mod crashes;
 pub(crate) mod dependents;
 pub(crate) mod drop_in_origin;
 pub(crate) mod journal;
+mod loaded_unit;
 mod report;
 pub(crate) mod unit_files;
 
@@ -16,7 +17,8 @@ use provision_base::subprocess::Subprocess;
 use super::{HostError, Target, UnitAction, UnitFacts, file_error};
 use crate::clock;
 
-pub(crate) use crashes::{recent_crashes, time_since_start};
+pub(crate) use crashes::recent_crashes;
+pub(crate) use loaded_unit::{LoadedUnit, loaded_unit};
 pub(crate) use report::{UnitReport, last_lines, unit_reports};
 
 /// This directory exists if the machine was booted with systemd.

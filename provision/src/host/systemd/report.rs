@@ -22,6 +22,8 @@ pub(crate) struct UnitReport {
     pub(crate) name: String,
     /// Whether the unit has no file.
     pub(crate) is_missing: bool,
+    /// Whether a link to `/dev/null` is in place of its file.
+    pub(crate) is_masked: bool,
     /// Also true while the unit starts.
     pub(crate) is_active: bool,
     pub(crate) is_enabled: bool,
@@ -67,6 +69,8 @@ fn report(name: &str, properties: &str) -> UnitReport {
     UnitReport {
         name: name.to_owned(),
         is_missing: value("FragmentPath").is_empty(),
+        // systemd also calls an empty file a mask.
+        is_masked: value("LoadState") == "masked" && !facts.has_lost_file,
         is_active: facts.active,
         is_enabled: facts.enabled,
         is_outdated: facts.is_outdated,
