@@ -1,5 +1,5 @@
-//! Whether the host's firewall admits clients and members: firewalld, which Enterprise Linux starts by default, or
-//! Ubuntu's ufw. Hand-written rules are not evaluated.
+//! Whether the host's firewall admits clients and members. The kernel's rules decide if they certainly close a port. They
+//! seldom show that for firewalld and ufw, so those are asked too, which also gives the command that opens the port.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -7,6 +7,7 @@ use std::path::Path;
 use provision_base::subprocess::Subprocess;
 
 use crate::config::{Cluster, HttpUrl, Spec, TlsMode};
+use crate::host::network::admission::{Admission, Filter, admission};
 use crate::pki::{CertDir, SIGNER_PORT};
 
 const UFW_SETTINGS: &str = "/etc/ufw/ufw.conf";
@@ -14,8 +15,10 @@ const UFW_SETTINGS: &str = "/etc/ufw/ufw.conf";
 /// The firewall's state for the server's ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Firewall {
-    /// Neither firewalld nor ufw is active.
+    /// Neither firewalld nor ufw is active, and no rule is known to close a port.
     Absent,
+    /// The kernel admits no other host to these ports.
+    Closed(Filter, Vec<u16>),
     /// The firewall is active, and blocks these ports for all sources.
     Active(FirewallManager, Vec<u16>),
     /// The firewall is active, but its rules cannot be read.
@@ -49,6 +52,25 @@ impl FirewallManager {
 /// Queries the firewall about the ports that other hosts must reach.
 pub(crate) fn firewall(spec: &Spec) -> Firewall {
     let ports = ports(spec);
+    let managed = ask_manager(&ports);
+    if matches!(&managed, Firewall::Active(_, closed) if !closed.is_empty()) {
+        return managed;
+    }
+
+    let ports = Vec::from_iter(ports);
+    let closure = |(port, admission): (&u16, Admission)| match admission {
+        // The signer has its own unit.
+        Admission::No(Filter::Unit) if *port == SIGNER_PORT => None,
+        Admission::No(filter) => Some((filter, *port)),
+        Admission::Yes | Admission::Unknown => None,
+    };
+    let (filters, closed): (Vec<_>, Vec<_>) = ports.iter().zip(admission(&ports)).filter_map(closure).unzip();
+    filters
+        .first()
+        .map_or(managed, |filter| Firewall::Closed(*filter, closed))
+}
+
+fn ask_manager(ports: &BTreeSet<u16>) -> Firewall {
     let query = |words: &[&str]| {
         let result = Subprocess::new(words[0]).args(&words[1..]).run();
         result.ok().map(|finished| finished.stdout_text())
@@ -60,13 +82,13 @@ pub(crate) fn firewall(spec: &Spec) -> Firewall {
         };
         let zone = query(&["firewall-cmd", "--list-all"]);
         let opens = |zone: String| move |port| firewalld_opens(&zone, service, port);
-        return evaluate_rules(FirewallManager::Firewalld, &ports, zone.map(opens));
+        return evaluate_rules(FirewallManager::Firewalld, ports, zone.map(opens));
     }
     let settings = std::fs::read_to_string(Path::new(UFW_SETTINGS)).unwrap_or_default();
     if settings.lines().any(|line| line.trim() == "ENABLED=yes") {
         let status = query(&["ufw", "status", "verbose"]);
         let opens = |status: String| move |port| ufw_opens(&status, port);
-        return evaluate_rules(FirewallManager::Ufw, &ports, status.map(opens));
+        return evaluate_rules(FirewallManager::Ufw, ports, status.map(opens));
     }
     Firewall::Absent
 }

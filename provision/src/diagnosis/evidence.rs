@@ -10,6 +10,7 @@ use crate::applications::ManagedUser;
 use crate::backup::ahead::Ahead;
 use crate::backup::catalog::CloneSign;
 use crate::client::access::AccessState;
+use crate::host::network::admission::Filter;
 
 /// Scripts read the names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -82,6 +83,8 @@ pub(crate) struct Access {
     pub(crate) lost_address: Option<IpAddr>,
     /// Why the host itself cannot connect to its member at that address.
     pub(crate) endpoint_error: Option<String>,
+    /// The client port and what closes it, if certainly no other host can connect.
+    pub(crate) closed_port: Option<(u16, Filter)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -176,6 +176,8 @@ pub(crate) struct Probe {
     pub(crate) peer_error: Option<NoResponse>,
     /// By how many seconds its clock is at least ahead of the observer's. Negative if it is behind.
     pub(crate) clock_offset: Option<i64>,
+    /// How many connections have timed out although another one to the same port was established.
+    pub(crate) lost_connections: usize,
 }
 
 /// What a member reports on its client port.

@@ -11,6 +11,7 @@ use crate::command::shell_command;
 use crate::config::{ByteSize, ClusterId, Host, MemberId};
 use crate::exit_code::Exit;
 use crate::host::disk::data_origin::{Attachment, Location, MissingFileSystem};
+use crate::host::network::admission::Filter;
 use crate::host::systemd::UnitReport;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -52,6 +53,7 @@ fn healthy_probe(index: usize) -> Probe {
         client: Ok(response),
         peer_error: None,
         clock_offset: Some(0),
+        lost_connections: 0,
     }
 }
 
@@ -227,6 +229,35 @@ fn host_that_is_cut_off_is_one_finding() {
         .collect();
     let expected = "the other hosts cannot reach the peer port 2380 of c (connection timed out), so the cluster serves with only 2 of 3 members";
     assert_eq!(summaries, [expected]);
+}
+
+#[test]
+fn lost_connections_name_the_host_that_their_links_have_in_common() {
+    let cause = |links: &[(usize, usize)]| {
+        let mut hosts = Hosts::healthy();
+        for &(source, target) in links {
+            hosts
+                .peer(source, target)
+                .probe
+                .as_mut()
+                .expect("a probe")
+                .lost_connections = 1;
+        }
+
+        // All attempts of one connection were lost.
+        let (source, target) = links[0];
+        hosts.peer(target, source).probe.as_mut().expect("a probe").peer_error = Some(Reason::TimedOut.with(""));
+        let diagnosis = hosts.seen_with_file(3).diagnose();
+        assert_eq!((diagnosis.findings.len(), diagnosis.exit()), (1, Exit::Unhealthy));
+        diagnosis.findings[0].short_cause()
+    };
+    assert_eq!(cause(&[(0, 1), (0, 2)]), "a loses packets");
+    assert_eq!(cause(&[(0, 2), (2, 1), (1, 2)]), "c loses packets");
+    assert_eq!(cause(&[(0, 1), (1, 0)]), "the network between a and b loses packets");
+    assert_eq!(
+        cause(&[(0, 1), (1, 2), (2, 0)]),
+        "the network between a, b and c loses packets"
+    );
 }
 
 /// The hosts at the indices `moved` have left 10.0.0.N for 10.0.0.1N, and the file says so.
@@ -701,6 +732,11 @@ fn refuted_claim_of_a_serving_member_is_never_met_with_a_restart() {
             "chmod g+rX /etc/holdfast/pki/server.key",
         ),
         (Claim::Applications, judge(without_user), "provision status"),
+        (
+            Claim::Applications,
+            judge(|evidence| evidence.access.as_mut().expect("access").closed_port = Some((2379, Filter::Ruleset))),
+            "provision status",
+        ),
         (
             Claim::Applications,
             judge(|evidence| evidence.access.as_mut().expect("access").endpoint_error = Some("timed out".to_owned())),

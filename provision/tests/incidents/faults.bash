@@ -112,7 +112,7 @@ changes_of_the_unit_are_named() {
     write_lines "$1" "$DROP_IN" '[Service]' Environment=PASSWORD=hunter3
     on "$1" systemctl restart holdfast
     wait_for "$(on "$1" systemctl show --value --property=InvocationID holdfast)" "$1" cat /var/lib/provision/last-start.json
-    wait_for_headline "$1" '^Not proven & Environment' "$HEADLINE_SECONDS" || fail "the edit counts as tried: $OUTPUT"
+    wait_for_headline "$1" 'last good start: Environment' "$HEADLINE_SECONDS" || fail "the edit counts as tried: $OUTPUT"
 
     on "$1" rm "$DROP_IN"
     on "$1" systemctl daemon-reload

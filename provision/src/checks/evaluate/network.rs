@@ -43,8 +43,13 @@ pub(super) fn firewall(measured: &Measurements) -> Finding {
     let id = CheckId::NetFirewall;
     let (manager, closed) = match &measured.firewall {
         Firewall::Absent => {
-            let value = "neither firewalld nor ufw is active";
+            let value = "no rule is known to close them";
             return Finding::new(id, Verdict::Ok, value, THRESHOLD);
+        }
+        Firewall::Closed(filter, ports) => {
+            let ports = Vec::from_iter(ports.iter().map(u16::to_string)).join(", ");
+            let value = format!("{} closes {ports}", filter.name());
+            return Finding::new(id, Verdict::Warn, value, THRESHOLD).advice(&format!("{} to them", filter.action()));
         }
         Firewall::Unreadable(manager) => {
             let why = format!("{} does not list its rules", manager.name());

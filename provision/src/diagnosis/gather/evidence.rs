@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use proto::holdfastpb::ClientCertificate;
+
 use super::{ACCEPT_TIMEOUT, TIMEOUT};
 use crate::applications::{ManagedUser, single_host};
 use crate::client::net::Timeouts;
@@ -13,7 +15,8 @@ use crate::diagnosis::evidence::{Access, Verdict};
 use crate::diagnosis::observation::Observed;
 use crate::diagnosis::rules::CRASH_WINDOW;
 use crate::host::files::lock;
-use crate::host::network::addresses::missing_address;
+use crate::host::network::addresses::{missing_address, own_addresses};
+use crate::host::network::admission::{Admission, Filter, admission};
 use crate::host::records::state_file;
 use crate::host::{HostError, systemd};
 use crate::paths::{self, SERVER_UNIT};
@@ -106,6 +109,7 @@ fn is_unavailable(error: &MemberError) -> bool {
 fn access(spec: &Spec, client: &mut MemberClient, deployed: Option<Vec<ManagedUser>>) -> Result<Access, CommandError> {
     let seen = client.conditions()?.certificates;
     Ok(Access {
+        closed_port: closed_port(spec, &seen),
         state: client.access()?,
         connecting: seen.into_iter().map(|certificate| certificate.name).collect(),
         configured: spec.clients.iter().map(ClientEntry::user).collect(),
@@ -116,6 +120,27 @@ fn access(spec: &Spec, client: &mut MemberClient, deployed: Option<Vec<ManagedUs
         lost_address: single_host::lost_address(spec)?,
         endpoint_error: endpoint_error(spec),
     })
+}
+
+/// A store whose applications all run on its own host needs no open port.
+fn closed_port(spec: &Spec, seen: &[ClientCertificate]) -> Option<(u16, Filter)> {
+    let for_others = spec.listen.client.iter().filter(|url| !url.is_loopback());
+    let ports = Vec::from_iter(for_others.map(HttpUrl::port));
+    let filter = |admission| match admission {
+        Admission::No(filter) => Some(filter),
+        Admission::Yes | Admission::Unknown => None,
+    };
+    let filters: Vec<Filter> = admission(&ports).into_iter().map(filter).collect::<Option<_>>()?;
+    let closed = (*ports.first()?, *filters.first()?);
+
+    let own = own_addresses().ok()?;
+    let is_local = |certificate: &ClientCertificate| certificate.address.parse().is_ok_and(|from| own.contains(&from));
+    let has_connected = |client: &ClientEntry| seen.iter().any(|certificate| certificate.name == client.name);
+
+    // One of the names is that of provision itself.
+    let has_applications = seen.iter().any(|certificate| certificate.name != seen[0].name);
+    let are_all_local = has_applications && spec.clients.iter().all(has_connected) && seen.iter().all(is_local);
+    (!are_all_local).then_some(closed)
 }
 
 /// An endpoint that is no address of this host may be that of a NAT gateway, which only other hosts can reach.

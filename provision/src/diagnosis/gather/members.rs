@@ -1,9 +1,10 @@
-//! Asks each member once, on its client port and on its peer port.
+//! Asks each member on its client port and on its peer port.
 
 use std::time::Duration;
 
 use proto::holdfastpb::ConditionsResponse;
 
+use super::attempts::{Attempts, repeat};
 use super::{ACCEPT_TIMEOUT, ReadErrors, TIMEOUT};
 use crate::backup::ahead::{self, Ahead};
 use crate::client::contact::{other_peer_urls, own_peer};
@@ -41,6 +42,7 @@ struct PeerPort {
     listing: Option<PeerListing>,
     error: Option<NoResponse>,
     clock_offset: Option<i64>,
+    lost_connections: usize,
 }
 
 /// What the members report. The fields mean the same as those of the report.
@@ -177,6 +179,7 @@ pub(super) fn observe(
             client,
             peer_error: own_port.error,
             clock_offset: own_port.clock_offset,
+            lost_connections: own_port.lost_connections,
         },
         cluster,
         member,
@@ -273,11 +276,12 @@ fn find_at<'a>(members: &'a [PeerMember], peer_url: &String) -> Option<&'a PeerM
 
 fn probe(spec: &Spec, member: &PeerMember, limits: Limits) -> ObservedPeer {
     let url = member.peer_urls.first().cloned().unwrap_or_default();
-    let ask = |member: &PeerMember| -> Result<_, NoResponse> {
-        let mut reached = reach_member(spec, member, limits.request)?;
-        Ok((query(&mut reached, limits), reached.client.members().ok()))
+    let ask = |member: &PeerMember| {
+        let Attempts { result, lost } = repeat(|| Ok(reach_member(spec, member, limits.request)?));
+        let result = result.map(|mut reached| (query(&mut reached, limits), reached.client.members().ok()));
+        (result, lost)
     };
-    let (mut result, port) = join(|| ask(member), || probe_peer_port(spec, &member.peer_urls, limits));
+    let ((mut result, mut lost), port) = join(|| ask(member), || probe_peer_port(spec, &member.peer_urls, limits));
 
     // The host may have another member by now. Its peer port says which, and where that one serves clients.
     let present = port
@@ -288,7 +292,7 @@ fn probe(spec: &Spec, member: &PeerMember, limits: Limits) -> ObservedPeer {
         && let Some(present) = present
         && present.id != member.id
     {
-        result = ask(present);
+        (result, lost) = ask(present);
     } else if member.client_urls.is_empty()
         && let Some(error) = &port.error
     {
@@ -318,6 +322,7 @@ fn probe(spec: &Spec, member: &PeerMember, limits: Limits) -> ObservedPeer {
             client,
             peer_error: port.error,
             clock_offset: port.clock_offset,
+            lost_connections: lost + port.lost_connections,
         }),
     };
     let members = members
@@ -335,7 +340,8 @@ fn probe_peer_port(spec: &Spec, urls: &[String], limits: Limits) -> PeerPort {
     let urls = urls.iter().flat_map(|url| url.parse::<HttpUrl>());
     let results = parallel_map(urls, |url| {
         let before = clock::unix_seconds();
-        let result = request_listing(&peer_address(spec, url), limits.request);
+        let address = peer_address(spec, url);
+        let Attempts { result, lost } = repeat(|| request_listing(&address, limits.request));
         let after = clock::unix_seconds().max(before);
 
         // The member has read its clock at some time between the two.
@@ -344,6 +350,7 @@ fn probe_peer_port(spec: &Spec, urls: &[String], limits: Limits) -> PeerPort {
             clock_offset: time.map(|time| time.cast_signed() - time.clamp(before, after).cast_signed()),
             error: result.as_ref().err().cloned(),
             listing: result.ok(),
+            lost_connections: lost,
         }
     });
     results

@@ -3,6 +3,7 @@
 //!
 //! Each part is a function that returns its value. [`Observer::observe`] runs them, and builds the report from the values.
 
+mod attempts;
 mod drift;
 mod evidence;
 mod file_access;

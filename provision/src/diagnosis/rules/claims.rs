@@ -132,6 +132,7 @@ impl Situation {
             found.extend(self.cannot_start(member, observation));
             found.extend(
                 self.lost_address(member, evidence)
+                    .or_else(|| self.closed_port(member, evidence))
                     .or_else(|| self.blocked_endpoint(member, observation, evidence)),
             );
 
@@ -334,6 +335,17 @@ impl Situation {
         );
         let (cause, effect) = ("the address in the applications' files is gone", "they cannot connect");
         Some(Finding::on(&member.name, State::AccessDiffers, cause, effect, remedy).detail(address))
+    }
+
+    fn closed_port(&self, member: &Member, evidence: &Evidence) -> Option<Finding> {
+        let (port, filter) = evidence.access.as_ref().ok()?.closed_port?;
+        let mut remedy = self.check_again_after(format!("{} to the port {port}", filter.action()));
+        if self.members.len() == 1 {
+            remedy = remedy.hint("if all applications run on this host, set listen.client to a loopback address");
+        }
+        let cause = format!("{} closes the client port {port}", filter.name());
+        let effect = "no application on another host can connect";
+        Some(Finding::on(&member.name, State::AccessDiffers, &cause, effect, remedy))
     }
 
     fn blocked_endpoint(&self, member: &Member, observation: &Observation, evidence: &Evidence) -> Option<Finding> {

@@ -14,6 +14,7 @@ mod membership;
 mod mounts;
 mod moved;
 mod network;
+mod packet_loss;
 mod server;
 mod start;
 mod store;

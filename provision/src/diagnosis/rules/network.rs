@@ -40,6 +40,9 @@ impl Situation {
             .filter_map(|(member, observation)| self.changed_address(member, observation))
             .collect();
 
+        // On a link that loses packets, all attempts can fail although no port is blocked.
+        findings.extend(self.packet_loss(&[known, &findings].concat()));
+
         let known = [known, &findings].concat();
         let is_candidate = |member: &Member| !is_explained(member, &known) && !self.is_excluded(member);
         let blocked: Vec<BlockedPort<'_>> = self

@@ -1,0 +1,318 @@
+//! Follows the first packet of a TCP connection from another host through the input chains of `nft --json list ruleset`.
+//! See libnftables-json(5). Does no I/O.
+//!
+//! The source is arbitrary, so a rule about it both matches and misses. Whatever is not understood makes the result unknown,
+//! unless the packet is dropped either way.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use serde_json::Value;
+
+/// Whether some packet takes a path.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Possible {
+    #[default]
+    No,
+    Unknown,
+    Yes,
+}
+
+use Possible::{No, Unknown, Yes};
+
+pub(super) struct Packet<'a> {
+    pub(super) interface: &'a str,
+    pub(super) is_ipv6: bool,
+    pub(super) port: u16,
+}
+
+/// Whether some packet matches a condition, and whether some packet does not.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Match {
+    hit: Possible,
+    miss: Possible,
+}
+
+const ALWAYS: Match = Match { hit: Yes, miss: No };
+const NEVER: Match = Match { hit: No, miss: Yes };
+const SOMETIMES: Match = Match { hit: Yes, miss: Yes };
+const OPAQUE: Match = Match {
+    hit: Unknown,
+    miss: Unknown,
+};
+
+/// The ways out of a chain, apart from being dropped.
+#[derive(Clone, Copy, Default)]
+struct Exits {
+    accepted: Possible,
+    returned: Possible,
+}
+
+/// Whether the packet passes all input chains. `objects` is the array `nftables`.
+pub(super) fn accepts(objects: &[Value], packet: &Packet<'_>) -> Possible {
+    let family = if packet.is_ipv6 { "ip6" } else { "ip" };
+    let tables = objects.iter().filter_map(|object| object.get("table"));
+    let tables = tables.filter(|table| table["family"] == "inet" || table["family"] == family);
+    let result = tables.map(|table| Walk::new(objects, table, packet).accepts(table));
+    result.min().unwrap_or(Yes)
+}
+
+/// The path of a packet through one table.
+struct Walk<'a> {
+    packet: &'a Packet<'a>,
+    input_chains: Vec<&'a Value>,
+    rules: BTreeMap<&'a str, Vec<&'a [Value]>>,
+    sets: BTreeMap<&'a str, &'a [Value]>,
+    /// The chains that were evaluated already. Many rules may jump to one.
+    exits: BTreeMap<&'a str, Exits>,
+}
+
+impl<'a> Walk<'a> {
+    fn new(objects: &'a [Value], table: &Value, packet: &'a Packet<'a>) -> Walk<'a> {
+        let of_kind = |kind: &'static str| {
+            let all = objects.iter().filter_map(move |object| object.get(kind));
+            all.filter(|object| object["family"] == table["family"] && object["table"] == table["name"])
+        };
+        let mut rules: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for rule in of_kind("rule") {
+            rules.entry(text(&rule["chain"])).or_default().push(list(&rule["expr"]));
+        }
+        Walk {
+            packet,
+            input_chains: of_kind("chain").filter(|chain| chain["hook"] == "input").collect(),
+            rules,
+            sets: of_kind("set")
+                .map(|set| (text(&set["name"]), list(&set["elem"])))
+                .collect(),
+            exits: BTreeMap::new(),
+        }
+    }
+
+    fn accepts(mut self, table: &Value) -> Possible {
+        let mut passes = Yes;
+        for chain in self.input_chains.clone() {
+            let exits = self.chain(text(&chain["name"]));
+            let by_policy = if chain["policy"] == "drop" { No } else { exits.returned };
+            passes = passes.min(exits.accepted.max(by_policy));
+        }
+
+        // A dormant table has no effect, and nft 1.0.6 garbles the name of that flag.
+        let is_harmless = |flag: &Value| flag == "owner" || flag == "persist";
+        if list(&table["flags"]).iter().all(is_harmless) {
+            passes
+        } else {
+            passes.max(Unknown)
+        }
+    }
+
+    fn chain(&mut self, name: &'a str) -> Exits {
+        if let Some(exits) = self.exits.get(name) {
+            return *exits;
+        }
+
+        // The kernel rejects loops, and more than 16 levels of jumps.
+        let (mut exits, mut reached) = (Exits::default(), Yes);
+        for rule in self.rules.get(name).cloned().unwrap_or_default() {
+            reached = self.rule(rule, reached, &mut exits);
+        }
+        exits.returned = exits.returned.max(reached);
+        self.exits.insert(name, exits);
+        exits
+    }
+
+    /// Returns whether the next rule is reached.
+    fn rule(&mut self, statements: &'a [Value], mut reached: Possible, exits: &mut Exits) -> Possible {
+        let mut skipped = No;
+        for statement in statements {
+            if reached == No {
+                break;
+            }
+            let condition = match kind_of(statement) {
+                ("match", condition) => self.condition(text(&condition["op"]), &condition["left"], &condition["right"]),
+                ("counter" | "log", _) => ALWAYS,
+                ("limit", _) => SOMETIMES,
+                // iptables-nft keeps the parameters of these to itself.
+                ("xt", extension) if extension["name"] == "comment" || extension["name"] == "LOG" => ALWAYS,
+                ("xt", extension) if extension["name"] == "REJECT" => return skipped,
+                ("xt", extension) if extension["type"] == "match" => OPAQUE,
+                ("vmap", map) => return skipped.max(self.verdict_map(map, reached, exits)),
+                _ => return skipped.max(self.verdict(statement, reached, exits)),
+            };
+            skipped = skipped.max(reached.min(condition.miss));
+            reached = reached.min(condition.hit);
+        }
+        skipped.max(reached)
+    }
+
+    /// Returns whether the next rule is reached.
+    fn verdict(&mut self, statement: &'a Value, reached: Possible, exits: &mut Exits) -> Possible {
+        let (accepted, returned, continues) = match kind_of(statement) {
+            ("accept", _) => (Yes, No, No),
+            ("drop" | "reject", _) => (No, No, No),
+            ("return", _) => (No, Yes, No),
+            ("continue", _) => (No, No, Yes),
+            (kind @ ("jump" | "goto"), jump) => {
+                let Exits { accepted, returned } = self.chain(text(&jump["target"]));
+                if kind == "jump" {
+                    (accepted, No, returned)
+                } else {
+                    (accepted, returned, No)
+                }
+            }
+            _ => (Unknown, Unknown, Unknown),
+        };
+        exits.accepted = exits.accepted.max(reached.min(accepted));
+        exits.returned = exits.returned.max(reached.min(returned));
+        reached.min(continues)
+    }
+
+    /// Returns whether the next rule is reached.
+    fn verdict_map(&mut self, map: &'a Value, mut reached: Possible, exits: &mut Exits) -> Possible {
+        let Some(entries) = map["data"]["set"].as_array() else {
+            return self.verdict(&Value::Null, reached, exits);
+        };
+        let mut continues = No;
+        for entry in entries {
+            let Match { hit, miss } = self.condition("==", &map["key"], &entry[0]);
+            continues = continues.max(self.verdict(&entry[1], reached.min(hit), exits));
+            reached = reached.min(miss);
+        }
+        continues.max(reached)
+    }
+
+    fn condition(&self, operator: &str, left: &Value, right: &Value) -> Match {
+        let Packet { is_ipv6, .. } = *self.packet;
+        let (kind, key) = kind_of(left);
+        let protocol = text(&key["protocol"]);
+
+        // A field of another protocol ends the rule, whatever the operator is.
+        let has_other_protocol = match protocol {
+            "ip" => is_ipv6,
+            "ip6" => !is_ipv6,
+            other => ["udp", "udplite", "icmp", "icmpv6", "igmp", "sctp", "dccp", "esp", "ah"].contains(&other),
+        };
+        if kind == "payload" && has_other_protocol {
+            return NEVER;
+        }
+
+        let elements = match right.as_str().and_then(|name| name.strip_prefix('@')) {
+            Some(name) => self.sets.get(name).copied(),
+            None => Some(list(right.get("set").unwrap_or(right))),
+        };
+        let Some(elements) = elements else {
+            return OPAQUE;
+        };
+        let field = (kind, text(key.get("field").unwrap_or(&key["key"])));
+        let equal = elements.iter().fold(NEVER, |so_far, element| {
+            let Match { hit, miss } = self.equals(field, element.pointer("/elem/val").unwrap_or(element));
+            Match {
+                hit: so_far.hit.max(hit),
+                miss: so_far.miss.min(miss),
+            }
+        });
+
+        // A set without elements may get its addresses at any time, as with port knocking.
+        match operator {
+            _ if elements.is_empty() => OPAQUE,
+            "==" | "in" => equal,
+            "!=" => Match {
+                hit: equal.miss,
+                miss: equal.hit,
+            },
+            _ => OPAQUE,
+        }
+    }
+
+    /// `field` is the kind of an expression, and its key or field.
+    fn equals(&self, field: (&str, &str), value: &Value) -> Match {
+        let Packet {
+            interface,
+            is_ipv6,
+            port,
+        } = *self.packet;
+        let name = value.as_str();
+        let is_equal = match field {
+            ("payload", "saddr" | "daddr") if is_loopback(value) => Some(false),
+            ("payload", "saddr" | "daddr" | "sport") => return SOMETIMES,
+            ("payload", "dport") => match list(value.get("range").unwrap_or(value)) {
+                [first @ last] | [first, last] => {
+                    let range = first.as_u64().zip(last.as_u64());
+                    range.map(|(first, last)| (first..=last).contains(&port.into()))
+                }
+                _ => None,
+            },
+            ("payload", "protocol" | "nexthdr") | ("meta", "l4proto") => match value.as_u64() {
+                Some(number) => Some(number == 6),
+                None => name.map(|name| name == "tcp"),
+            },
+            ("meta", "nfproto") => name.map(|name| (name == "ipv6") == is_ipv6),
+            ("meta", "iif" | "iifname") => name.map(|name| match name.strip_suffix('*') {
+                Some(prefix) => interface.starts_with(prefix),
+                None => name == interface,
+            }),
+            // A rule in another hook may exempt the port from connection tracking.
+            ("ct", "state") => name.filter(|name| *name != "untracked").map(|name| name == "new"),
+            _ => None,
+        };
+        is_equal.map_or(OPAQUE, |is_equal| if is_equal { ALWAYS } else { NEVER })
+    }
+}
+
+fn is_loopback(value: &Value) -> bool {
+    let address = value.pointer("/prefix/addr").unwrap_or(value);
+    let is_wider = value
+        .pointer("/prefix/len")
+        .and_then(Value::as_u64)
+        .is_some_and(|length| length < 8);
+    !is_wider && text(address).parse().is_ok_and(|address: IpAddr| address.is_loopback())
+}
+
+/// Statements and expressions are objects with one key.
+fn kind_of(value: &Value) -> (&str, &Value) {
+    let first = value.as_object().and_then(|object| object.iter().next());
+    first.map_or(("", &Value::Null), |(kind, content)| (kind, content))
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// nft prints a list of one element as that element.
+fn list(value: &Value) -> &[Value] {
+    match value {
+        Value::Null => &[],
+        Value::Array(elements) => elements,
+        one => std::slice::from_ref(one),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each table is named after its result for port 2379 over IPv4 on eth0.
+    #[test]
+    fn tables_of_a_real_listing_have_their_expected_results() {
+        let listing: Value = include_str!("testdata/ruleset.json").parse().expect("JSON");
+        let objects = list(&listing["nftables"]);
+        let packet = Packet {
+            interface: "eth0",
+            is_ipv6: false,
+            port: 2379,
+        };
+
+        let tables = Vec::from_iter(objects.iter().filter_map(|object| object.get("table")));
+        assert_eq!(
+            tables.len(),
+            include_str!("testdata/ruleset.nft").matches("\ntable ").count()
+        );
+        for table in tables {
+            let name = text(&table["name"]);
+            let mut alone = objects.to_vec();
+            alone.retain(|object| object.get("table").is_none_or(|other| other == table));
+            let result = format!("{:?}_", accepts(&alone, &packet)).to_lowercase();
+            assert!(name.starts_with(&result), "{name}: {result}");
+        }
+        assert_eq!((accepts(objects, &packet), accepts(&[], &packet)), (No, Yes));
+    }
+}
