@@ -18,7 +18,7 @@ use rustls::{ClientConfig, ClientConnection, HandshakeKind, StreamOwned};
 use crate::tls::{Certificates, TlsMember};
 
 /// A member that trusts the CAs in `trusted.crt`, and a certificate `app` for it.
-async fn start() -> (Certificates, TlsMember) {
+pub(crate) async fn start() -> (Certificates, TlsMember) {
     let files = Certificates::new();
     files.issue("server", "ca", "server");
     files.issue("app", "ca", "app");

@@ -61,6 +61,7 @@ mod project_layout;
 mod quota_guard;
 mod random_requests;
 mod range_stream;
+mod recent_traffic;
 mod rejoining;
 mod reload;
 mod replay;

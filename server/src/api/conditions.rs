@@ -11,6 +11,7 @@ use tonic::{Request, Response, Status, async_trait};
 use crate::handle::local_member::LocalMember;
 use crate::space::rule::Quota;
 use crate::sys::clock;
+use crate::tasks::traffic_samples::current_sample;
 
 pub(super) struct ConditionsService {
     pub(super) member: Arc<LocalMember>,
@@ -69,8 +70,8 @@ impl conditions_server::Conditions for ConditionsService {
             copy_of: member.scrub.copy_marker.sender(),
             guard_mark_percent: Some(100),
             reserve: member.space.guarded_quota().map_or(0, Quota::reserve),
-            traffic: Vec::new(),
-            served: Vec::new(),
+            traffic: member.metrics.traffic.report(&current_sample(member)),
+            served: member.metrics.served_users.report(clock::monotonic()),
         }))
     }
 

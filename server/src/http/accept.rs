@@ -29,6 +29,7 @@ use super::head_timer::{HeadTimer, ReceivedBytes};
 use super::http2::unary::FastPath;
 use super::http2::{self, Http2Server};
 use super::listener::{Connection, Listener};
+use super::monitor::{ConnectionMonitor, MonitoredConnection, Remote};
 use super::pending_connections::PendingConnections;
 use super::protocol_detection::{SniffedStream, is_http2};
 use super::remote_address::RemoteAddress;
@@ -189,6 +190,7 @@ pub(crate) async fn accept_all<H, R, B>(
             workers: workers.clone(),
             request_memory: slots.request_memory(),
             refuses_http2,
+            monitor: Arc::default(),
         };
         let served = serve_socket(stream, context, limits, handle.clone(), unary.clone());
         tasks.spawn(async move {
@@ -227,6 +229,7 @@ struct HandshakeContext {
     stop: watch::Receiver<bool>,
     workers: Option<ConnectionWorkers>,
     refuses_http2: bool,
+    monitor: Arc<ConnectionMonitor>,
 }
 
 impl HandshakeContext {
@@ -253,6 +256,7 @@ impl HandshakeContext {
             client: http2::ClientInfo {
                 remote: self.from,
                 certificate,
+                monitor: self.monitor,
             },
             runtime: calls_runtime(self.workers.as_ref()),
             http_runtime: Handle::current(),
@@ -287,7 +291,7 @@ async fn serve_socket<H, R, B>(
     B::Error: Into<BoxError>,
 {
     let refuses_http2 = context.refuses_http2;
-    let mut stream = SniffedStream::new(stream);
+    let mut stream = SniffedStream::new(MonitoredConnection::new(stream, context.monitor.clone()));
     let tls = match context.encryption.clone() {
         Encryption::Off => None,
         Encryption::Required(tls) => Some(tls),
@@ -351,6 +355,9 @@ async fn serve_socket<H, R, B>(
     let workers = context.workers_for(stream.first_bytes());
     let (encrypted, _) = stream.get_mut().get_mut();
     let slot = assign_worker(workers, encrypted.get_mut());
+    if let Some(user) = tls.connect_user(certificate.as_ref()) {
+        context.monitor.identify(Remote::User(user));
+    }
     let (stop, own_stop) = watch::channel(false);
     let mut listener_stop = std::mem::replace(&mut context.stop, own_stop);
     let accepted = context.accepted(certificate);
@@ -370,8 +377,8 @@ async fn serve_socket<H, R, B>(
     let _ = timeout(DRAIN_TIMEOUT, served).await;
 }
 
-fn assign_worker(workers: Option<&ConnectionWorkers>, connection: &mut Connection) -> Option<WorkerSlot> {
-    let slot = workers?.assign(connection);
+fn assign_worker(workers: Option<&ConnectionWorkers>, stream: &mut MonitoredConnection) -> Option<WorkerSlot> {
+    let slot = workers?.assign(&mut stream.connection);
     slot.inspect_err(|error| tracing::debug!(%error, "cannot assign a connection to a worker thread"))
         .ok()
 }
@@ -409,11 +416,13 @@ async fn serve_connection<S, H, R, B>(
     let connection = disconnect.clone();
     let throttle = CancelThrottle::default();
     let from = client.remote.map(RemoteAddress);
+    let monitor = client.monitor.clone();
     let respond = move |mut request: Request<RequestBody>| {
         if let Some(from) = from {
             request.extensions_mut().insert(from);
         }
         request.extensions_mut().insert(request_memory.clone());
+        request.extensions_mut().insert(monitor.clone());
         // Box the future: it is kilobytes large, and every wrapping future would hold and move a copy.
         let (response, connection) = (Box::pin(handle(request)), connection.clone());
         let throttle = throttle.clone();

@@ -100,7 +100,8 @@ pub(super) fn start(
         request.extensions_mut().insert(RemoteAddress(remote));
     }
     let trace = Arc::new(Trace::for_client(clock::monotonic(), remote));
-    let completion = CompletionGuard::new(call, counts.cloned(), remote, provider, &limits, trace);
+    let completion = CompletionGuard::new(call, counts.cloned(), remote, provider, &limits, trace)
+        .monitored_by(request.extensions().get());
     (
         request.map(|body| CallBody {
             body,

@@ -4,14 +4,19 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tonic::Code;
+
 use super::endpoints::{CallLimits, StatusProvider};
 use super::message_framing::PREFIX_BYTES;
+use super::monitor::{ConnectionMonitor, OpenCall};
 use crate::rpc::methods::RpcMethod;
 use crate::sys::clock;
 use crate::telemetry::metrics::{CallMetrics, Counter, RequestMetrics, code_name};
 use crate::telemetry::slow_request;
 use crate::telemetry::trace::Trace;
 
+/// The gRPC code for success.
+const OK: u32 = 0;
 /// The gRPC code for a call that the client canceled.
 const CANCELED: u32 = 1;
 
@@ -23,6 +28,7 @@ pub(super) struct CompletionGuard {
     started: Instant,
     pub(super) code: Option<u32>,
     pub(super) timing: Option<CallTiming>,
+    open: Option<OpenCall>,
 }
 
 impl CompletionGuard {
@@ -48,7 +54,14 @@ impl CompletionGuard {
             started,
             code: None,
             timing,
+            open: None,
         }
+    }
+
+    /// Reports the call to the monitor of its connection.
+    pub(super) fn monitored_by(mut self, monitor: Option<&Arc<ConnectionMonitor>>) -> CompletionGuard {
+        self.open = monitor.map(OpenCall::new);
+        self
     }
 }
 
@@ -60,6 +73,7 @@ pub(crate) struct CallOrigin {
     pub(crate) provider: Arc<dyn StatusProvider>,
     /// The client's address.
     pub(crate) remote: Option<SocketAddr>,
+    pub(crate) monitor: Arc<ConnectionMonitor>,
 }
 
 /// A unary call whose request has arrived completely. A call that is dropped before it ends counts as canceled by the
@@ -131,13 +145,17 @@ impl Drop for UnaryCall {
             handling.observe((ended.at - self.trace.started()).as_secs_f64());
         }
         counts.count_handled(code);
+        if code == OK {
+            self.origin.monitor.mark_served();
+        }
         let slow = provider.call_limits().slow_threshold;
-        record_completion(&ended, &metrics.requests, slow);
+        record_completion(&ended, code, &metrics.requests, slow);
     }
 }
 
-/// Records the stage durations of a call that went through the raft log, and logs a slow call.
-fn record_completion(ended: &slow_request::CompletedCall<'_>, metrics: &RequestMetrics, slow: Duration) {
+/// Records the outcome of a call, and its stage durations if it went through the raft log. Logs a slow call.
+fn record_completion(ended: &slow_request::CompletedCall<'_>, code: u32, metrics: &RequestMetrics, slow: Duration) {
+    metrics.outcomes.count(ended, Code::from_i32(code.cast_signed()));
     if ended.trace.is_logged() {
         metrics.observe_stages(ended.trace, ended.at);
     }
@@ -169,13 +187,18 @@ impl CallTiming {
             code: code_name(code),
             response_bytes: self.sent.saturating_sub(PREFIX_BYTES as u64),
         };
-        record_completion(&ended, &self.metrics, self.slow);
+        record_completion(&ended, code, &self.metrics, self.slow);
     }
 }
 
 impl Drop for CompletionGuard {
     fn drop(&mut self) {
         let code = self.code.unwrap_or(CANCELED);
+        if let Some(OpenCall(monitor)) = &self.open
+            && code == OK
+        {
+            monitor.mark_served();
+        }
         if let Some(timing) = &self.timing {
             timing.end(code);
         }
@@ -214,7 +237,8 @@ impl StreamCall {
                 provider,
                 &limits,
                 Arc::new(Trace::new(clock::monotonic())),
-            ),
+            )
+            .monitored_by(Some(&origin.monitor)),
         }
     }
 

@@ -20,7 +20,7 @@ const BACKLOG: u32 = i32::MAX as u32;
 /// Idle time before the first TCP keepalive probe, and the interval between probes; etcd's value. Without probes,
 /// firewalls and load balancers drop connections that are idle for minutes, and the connection of a dead host would
 /// stay open forever.
-const KEEPALIVE_SECONDS: u32 = 30;
+pub(super) const KEEPALIVE_SECONDS: u32 = 30;
 
 /// A listening socket.
 pub(crate) enum Listener {

@@ -91,6 +91,7 @@ pub(crate) async fn serve<G, B>(
             origin: Arc::new(CallOrigin {
                 provider: provider.clone(),
                 remote: None,
+                monitor: Arc::default(),
             }),
         });
     let calls = calls_runtime(listener_config.workers.as_ref());

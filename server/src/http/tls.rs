@@ -23,7 +23,9 @@ use super::name_verifier::AllowedNameVerifier;
 use super::peer_address_check;
 use super::trusted_client::{LoadedVerifier, TrustedClient};
 use crate::config::{TlsSettings, cipher_suite};
+use crate::sys::clock;
 use crate::telemetry::client_certificates::{ClientCertificates, Validity};
+use crate::telemetry::served_users::{ServedUsers, UserFlags};
 
 /// The ALPN protocols that a listener offers. gRPC needs `h2`.
 const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
@@ -50,6 +52,7 @@ pub(crate) struct Tls {
     current: Mutex<LoadedConfig>,
     verifier: watch::Sender<Option<Arc<CertVerifier>>>,
     client_certificates: Option<Arc<ClientCertificates>>,
+    served_users: Option<Arc<ServedUsers>>,
 }
 
 struct LoadedConfig {
@@ -80,6 +83,7 @@ impl Tls {
             }),
             verifier: watch::Sender::new(verifier),
             client_certificates: None,
+            served_users: None,
         })
     }
 
@@ -102,11 +106,12 @@ impl Tls {
         }
     }
 
-    /// Makes the listener record the expiry of its clients' certificates.
+    /// Makes the listener record the expiry of its clients' certificates, and when their users are served.
     #[must_use]
-    pub(crate) fn recording_in(self, certificates: Arc<ClientCertificates>) -> Tls {
+    pub(crate) fn recording_in(self, certificates: Arc<ClientCertificates>, users: Arc<ServedUsers>) -> Tls {
         Tls {
             client_certificates: Some(certificates),
+            served_users: Some(users),
             ..self
         }
     }
@@ -159,6 +164,13 @@ impl Tls {
             peer_address_check::check(leaf, from.ip()).await?;
         }
         self.settings.check_allowed_names(leaf)
+    }
+
+    /// The flags of the user with this certificate, if the listener records its users.
+    pub(super) fn connect_user(&self, certificate: Option<&ClientCertificate>) -> Option<Arc<UserFlags>> {
+        self.served_users
+            .as_ref()?
+            .connect(&certificate?.common_name, clock::monotonic())
     }
 
     /// Takes over the certificate of a completed handshake. `verifier` is the one that came with its acceptor.
@@ -356,7 +368,7 @@ pub(crate) fn self_signed(dir: &Path, hosts: Vec<String>, years: u64) -> io::Res
     }
     let generated = (|| {
         let mut parameters = rcgen::CertificateParams::new(hosts)?;
-        let now = time::OffsetDateTime::from(crate::sys::clock::wall());
+        let now = time::OffsetDateTime::from(clock::wall());
         parameters.not_before = now;
         parameters.not_after = now + time::Duration::days(365 * i64::try_from(years).unwrap_or(1));
         let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;

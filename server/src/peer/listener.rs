@@ -1,6 +1,7 @@
 //! Handles requests of other members: posted messages, snapshots and streams. Checks and responses are the same as in
 //! etcd, in the same order.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -22,7 +23,10 @@ use super::{
     SERVER_VERSION, TransportSettings, full_body,
 };
 use crate::config::ETCD_VERSION;
-use crate::http::{HalfClose, ListenerConfig, RequestBody, accept_all, foreign_origin, plain_error, redirect};
+use crate::http::{
+    ConnectionMonitor, HalfClose, ListenerConfig, Remote, RequestBody, accept_all, foreign_origin, plain_error,
+    redirect,
+};
 use crate::sys::clock;
 use crate::telemetry::logging::format_size;
 
@@ -204,6 +208,9 @@ fn handle_stream(transport: &Transport, request: &Request<RequestBody>) -> Respo
             "ignored streaming request; ID mismatch"
         );
         return error_response(StatusCode::PRECONDITION_FAILED, "to field mismatch");
+    }
+    if let Some(monitor) = request.extensions().get::<Arc<ConnectionMonitor>>() {
+        monitor.identify(Remote::Peer(peer.segments.clone()));
     }
     let distrust = request.extensions().get().cloned().unwrap_or_default();
     Response::new(streams::write(shared, &peer, kind, distrust))

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use consensus::{Envelope, EnvelopeKind, NodeId};
+use proto::holdfastpb::PeerTraffic;
 use storage::Committed;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
@@ -21,6 +22,7 @@ use crate::http::ConnectionWorkers;
 use crate::sys::clock;
 use crate::telemetry::logging::json_list;
 use crate::telemetry::metrics::PeerMetrics;
+use crate::telemetry::recent_traffic::SegmentCounts;
 
 /// Maximum number of messages queued for POST requests; etcd's value.
 const PIPELINE_QUEUE_MAX: usize = 64;
@@ -58,6 +60,8 @@ pub(super) struct Peer {
     pub(super) appends: OutboundStream,
     /// The stream, opened by the peer, on which all other messages are sent.
     pub(super) messages: OutboundStream,
+    /// The TCP segments of both streams.
+    pub(super) segments: Arc<SegmentCounts>,
     posts: mpsc::Sender<Envelope>,
     /// Since when messages from the peer have been arriving.
     active_since: Mutex<Option<Instant>>,
@@ -139,6 +143,13 @@ impl Transport {
         };
         let task = snapshot::send_snapshot(self.shared.clone(), peer.clone(), envelope, database);
         peer.spawn(&self.shared, task);
+    }
+
+    /// The segments that were sent to each member since it was added.
+    pub(crate) fn peer_traffic(&self) -> Vec<PeerTraffic> {
+        let peers = self.shared.peers();
+        let members = peers.values().filter(|peer| !peer.is_remote);
+        members.map(|peer| peer.segments.totals(peer.id.0)).collect()
     }
 
     /// Adds a member.
@@ -284,6 +295,7 @@ impl TransportState {
             url_health: self.dialer.urls.clone(),
             appends: OutboundStream::default(),
             messages: OutboundStream::default(),
+            segments: Arc::default(),
             posts,
             active_since: Mutex::new(None),
             tasks: Mutex::new(Some(Vec::new())),

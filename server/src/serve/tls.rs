@@ -17,7 +17,7 @@ pub(super) fn client_tls(config: &Config, metrics: &Metrics) -> Result<Option<Ar
         .map(|url| url.host().to_owned())
         .collect();
     Ok(load_tls(config, config.tls.as_ref(), "client", hosts)?
-        .map(|tls| Arc::new(tls.recording_in(metrics.client_certificates.clone()))))
+        .map(|tls| Arc::new(tls.recording_in(metrics.client_certificates.clone(), metrics.served_users.clone()))))
 }
 
 /// The configured TLS for other members, if any.

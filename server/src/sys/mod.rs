@@ -9,3 +9,4 @@ mod page_faults;
 pub(crate) mod random;
 pub(crate) mod read_pool;
 pub(crate) mod service_notify;
+pub(crate) mod tcp_info;

@@ -13,3 +13,4 @@ pub(crate) mod prefix_metrics;
 pub(crate) mod publish;
 pub(crate) mod quota_guard;
 pub(crate) mod scrub;
+pub(crate) mod traffic_samples;

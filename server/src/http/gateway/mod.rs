@@ -8,6 +8,7 @@ mod websocket;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -29,6 +30,7 @@ use super::call_body::{self, BodySource, CallBody};
 use super::call_timeouts::{MESSAGE_TIMEOUT, parse_timeout};
 use super::client_certificate::ClientCertificate;
 use super::endpoints::StatusProvider;
+use super::monitor::ConnectionMonitor;
 use super::origin::is_cross_origin;
 use super::remote_address::remote_address;
 use super::request_body::RequestBody;
@@ -244,6 +246,7 @@ struct GatewayCall {
     timeout: Option<Duration>,
     remote: Option<SocketAddr>,
     certificate: Option<ClientCertificate>,
+    monitor: Option<Arc<ConnectionMonitor>>,
     errors: ErrorFormat,
 }
 
@@ -258,6 +261,7 @@ impl GatewayCall {
                 .get("grpc-timeout")
                 .and_then(|value| parse_timeout(value.as_bytes())),
             remote: remote_address(&head.extensions),
+            monitor: head.extensions.get().cloned(),
             certificate: named_certificate(&head.extensions)
                 .filter(|_| !is_cross_origin(&head.headers, &head.uri))
                 .cloned(),
@@ -278,6 +282,9 @@ impl GatewayCall {
             // This header says that the certificate is a proxy's.
             request.headers_mut().remove("grpcgateway-accept");
             request.extensions_mut().insert(certificate.clone());
+        }
+        if let Some(monitor) = &self.monitor {
+            request.extensions_mut().insert(monitor.clone());
         }
         let (request, started) = call_body::start(request, self.remote, provider);
         PreparedCall { request, started }

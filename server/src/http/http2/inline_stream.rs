@@ -437,6 +437,7 @@ mod tests {
         };
         let method = crate::rpc::methods::find("/etcdserverpb.Lease/LeaseKeepAlive").expect("a method");
         let origin = CallOrigin {
+            monitor: Arc::default(),
             provider: Arc::new(FakeMember::default()),
             remote: None,
         };

@@ -51,6 +51,7 @@ use unary::{FastPath, PendingCall, UnaryHandler, UnaryReply};
 
 use super::call_metrics::UnaryCall;
 use super::client_certificate::ClientCertificate;
+use super::monitor::ConnectionMonitor;
 use super::request_body::RequestBody;
 use crate::rpc::methods::RpcMethod;
 
@@ -92,6 +93,7 @@ pub(super) struct ClientInfo {
     pub(super) remote: Option<SocketAddr>,
     /// The client's certificate, if its common name is used for authentication.
     pub(super) certificate: Option<ClientCertificate>,
+    pub(super) monitor: Arc<ConnectionMonitor>,
 }
 
 /// A request extension for streaming calls. Notifying the handle closes the connection. Services pass the handle to
@@ -214,7 +216,7 @@ where
             written: 0,
             queued: HashMap::default(),
             replies: Vec::new(),
-            unary: unary.map(|unary| unary.for_connection(client.remote)),
+            unary: unary.map(|unary| unary.for_connection(&client)),
             client,
             partial_calls: HashMap::default(),
             newest: None,

@@ -2,7 +2,6 @@
 //! a task, body or channel. Calls that arrive together are proposed as one batch and complete together.
 
 use std::future::Future;
-use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,6 +12,7 @@ use bytes::{BufMut, Bytes};
 use tonic::Status;
 use transport::{HeaderField, RequestHead, StreamId};
 
+use super::ClientInfo;
 use super::head::{field, is_grpc};
 use super::inline_stream::StreamSetup;
 use crate::http::call_metrics::{CallOrigin, StreamCall, UnaryCall};
@@ -166,12 +166,13 @@ pub(super) struct CompletedCall {
 
 impl FastPath {
     /// A copy for a new connection, with its own `CallOrigin`.
-    pub(super) fn for_connection(&self, remote: Option<SocketAddr>) -> FastPath {
+    pub(super) fn for_connection(&self, client: &ClientInfo) -> FastPath {
         FastPath {
             service: self.service.clone(),
             origin: Arc::new(CallOrigin {
                 provider: self.origin.provider.clone(),
-                remote,
+                remote: client.remote,
+                monitor: client.monitor.clone(),
             }),
         }
     }

@@ -26,7 +26,10 @@ use super::scrub::ScrubMetrics;
 use super::sharded::Counter;
 use super::watch::WatchMetrics;
 use crate::config::{ETCD_VERSION, MetricsDetail};
+use crate::sys::clock;
 use crate::telemetry::client_certificates::ClientCertificates;
+use crate::telemetry::recent_traffic::TrafficSamples;
+use crate::telemetry::served_users::ServedUsers;
 
 pub(super) type Labels = Vec<(&'static str, String)>;
 type SecondsCounter = prometheus_client::metrics::counter::Counter<f64>;
@@ -59,6 +62,10 @@ pub(crate) struct Metrics {
     pub network: NetworkMetrics,
     /// When the certificates of clients expire.
     pub client_certificates: Arc<ClientCertificates>,
+    /// When each user was served.
+    pub served_users: Arc<ServedUsers>,
+    /// The traffic of the last minutes.
+    pub traffic: TrafficSamples,
     /// Other members.
     pub peers: PeerMetrics,
     /// Calls by method.
@@ -91,6 +98,8 @@ impl Metrics {
             config: ConfigMetrics::new(&mut registry),
             network: NetworkMetrics::new(&mut registry),
             client_certificates: Arc::default(),
+            served_users: Arc::new(ServedUsers::new(clock::monotonic())),
+            traffic: TrafficSamples::default(),
             peers: PeerMetrics::new(&mut registry),
             grpc: GrpcMetrics::new(&mut registry, detail),
             requests: Arc::new(RequestMetrics::new(&mut registry)),

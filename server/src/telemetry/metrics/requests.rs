@@ -11,6 +11,7 @@ use prost::encoding::decode_key;
 use super::catalog::{Labels, RegistryExt};
 use super::durations::DurationHistogram;
 use crate::rpc::methods;
+use crate::telemetry::recent_traffic::RequestOutcomes;
 use crate::telemetry::trace::{Stage, Trace};
 
 /// A histogram with buckets from 1 ms to 8 s.
@@ -27,6 +28,7 @@ pub(crate) struct RequestMetrics {
     kinds: Vec<KindMetrics>,
     range: RequestKind,
     stages: [StageDurations; Stage::ALL.len()],
+    pub(crate) outcomes: RequestOutcomes,
 }
 
 /// A kind of request, as etcd distinguishes them.
@@ -72,6 +74,7 @@ impl RequestMetrics {
             durations,
             range: RequestKind(range.expect("a field of that message")),
             kinds,
+            outcomes: RequestOutcomes::default(),
             stages: Stage::ALL.map(|stage| stages.get_or_create_owned(&vec![("stage", stage.name().to_owned())])),
         }
     }

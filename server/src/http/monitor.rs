@@ -1,0 +1,161 @@
+//! Reports whether the user of a connection is served, or how many segments to a member are retransmitted.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Instant, Sleep, sleep};
+use tokio_util::either::Either;
+
+use super::listener::{Connection, KEEPALIVE_SECONDS};
+use crate::sys::tcp_info::{self, TcpInfo};
+use crate::telemetry::recent_traffic::SegmentCounts;
+use crate::telemetry::served_users::{PAUSE_MAX, UserFlags};
+
+/// How often the socket of a user is examined. There can be tens of thousands.
+const USER_INTERVAL: Duration = Duration::from_secs(15);
+const _: () = assert!(2 * USER_INTERVAL.as_secs() <= PAUSE_MAX.as_secs());
+/// Likewise for the two streams to a member.
+const PEER_INTERVAL: Duration = Duration::from_secs(1);
+/// A host that has been silent for longer has not acknowledged a keepalive probe.
+const SILENCE_MAX: Duration = Duration::from_secs(KEEPALIVE_SECONDS as u64 * 3 / 2);
+
+/// The other end of a connection.
+#[derive(Debug)]
+pub(crate) enum Remote {
+    User(Arc<UserFlags>),
+    Peer(Arc<SegmentCounts>),
+}
+
+/// An extension of each request, shared with the socket of its connection.
+#[derive(Debug, Default)]
+pub(crate) struct ConnectionMonitor {
+    remote: OnceLock<Remote>,
+    open_calls: AtomicUsize,
+}
+
+impl ConnectionMonitor {
+    /// Begins to report. Only the first call has an effect.
+    pub(crate) fn identify(&self, remote: Remote) {
+        self.remote.get_or_init(|| remote);
+    }
+
+    pub(super) fn mark_served(&self) {
+        if let Some(Remote::User(user)) = self.remote.get() {
+            user.mark_served();
+        }
+    }
+}
+
+/// A call that may wait for long, such as a watch. Its user counts as served while the connection is alive.
+#[derive(Debug)]
+pub(super) struct OpenCall(pub(super) Arc<ConnectionMonitor>);
+
+impl OpenCall {
+    pub(super) fn new(monitor: &Arc<ConnectionMonitor>) -> OpenCall {
+        monitor.open_calls.fetch_add(1, Ordering::Relaxed);
+        OpenCall(monitor.clone())
+    }
+}
+
+impl Drop for OpenCall {
+    fn drop(&mut self) {
+        self.0.open_calls.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// A connection that examines its socket periodically while it waits for input, which its task always does.
+pub(super) struct MonitoredConnection {
+    pub(super) connection: Connection,
+    monitor: Arc<ConnectionMonitor>,
+    /// Runs on the runtime of the first read after [`ConnectionMonitor::identify`].
+    timer: Option<Pin<Box<Sleep>>>,
+    reported: TcpInfo,
+}
+
+impl MonitoredConnection {
+    pub(super) fn new(connection: Connection, monitor: Arc<ConnectionMonitor>) -> MonitoredConnection {
+        MonitoredConnection {
+            connection,
+            monitor,
+            timer: None,
+            reported: TcpInfo::default(),
+        }
+    }
+
+    fn poll_timer(&mut self, context: &mut Context<'_>) {
+        let interval = match self.monitor.remote.get() {
+            None => return,
+            Some(Remote::User(_)) => USER_INTERVAL,
+            Some(Remote::Peer(_)) => PEER_INTERVAL,
+        };
+        loop {
+            let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(interval)));
+            if timer.as_mut().poll(context).is_pending() {
+                return;
+            }
+            timer.as_mut().reset(Instant::now() + interval);
+            self.report();
+        }
+    }
+
+    fn report(&mut self) {
+        let info = match &self.connection {
+            Either::Left(socket) => tcp_info::read(socket),
+            Either::Right(_) => None,
+        };
+        match (self.monitor.remote.get(), info) {
+            (Some(Remote::User(user)), Some(info)) if info.silence > SILENCE_MAX => user.mark_connection_lost(),
+            (Some(Remote::User(user)), _) if self.monitor.open_calls.load(Ordering::Relaxed) > 0 => user.mark_served(),
+            (Some(Remote::Peer(counts)), Some(info)) => {
+                let before = std::mem::replace(&mut self.reported, info);
+                counts.add(
+                    info.segments.wrapping_sub(before.segments),
+                    info.retransmitted.wrapping_sub(before.retransmitted),
+                );
+            }
+            _ => {}
+        }
+    }
+}
+
+impl AsyncRead for MonitoredConnection {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        let read = Pin::new(&mut this.connection).poll_read(context, buffer);
+        if read.is_pending() {
+            this.poll_timer(context);
+        }
+        read
+    }
+}
+
+impl AsyncWrite for MonitoredConnection {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.connection).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.connection).poll_write_vectored(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.connection.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.connection).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.connection).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,79 @@
+//! Samples the recent traffic and the served users, and keeps the users' breaks across restarts.
+//!
+//! ```text
+//! member/user-breaks    a JSON object with the longest recent break of each user, in seconds
+//! ```
+//!
+//! Without that file, a nightly job that runs soon after a restart would look like an application that never pauses.
+//! The file is optional: a failed read or write is only logged.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io};
+
+use crate::handle::local_member::LocalMember;
+use crate::sys::clock;
+use crate::telemetry::recent_traffic::Sample;
+use crate::telemetry::served_users::PAUSE_MAX;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+const _: () = assert!(4 * INTERVAL.as_secs() <= PAUSE_MAX.as_secs());
+
+type Breaks = BTreeMap<String, u64>;
+
+/// Runs until the future is dropped.
+pub(crate) async fn run(member: &LocalMember, data_dir: &Path) {
+    // A stalled disk must not delay the samples.
+    tokio::join!(take_samples(member), store_breaks(member, data_dir));
+}
+
+pub(crate) fn current_sample(member: &LocalMember) -> Sample {
+    let outcomes = &member.metrics.requests.outcomes;
+    Sample::new(clock::monotonic(), outcomes, member.transport.peer_traffic())
+}
+
+async fn take_samples(member: &LocalMember) {
+    loop {
+        member.metrics.traffic.push(current_sample(member));
+        member.metrics.served_users.sample(clock::monotonic());
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+async fn store_breaks(member: &LocalMember, data_dir: &Path) {
+    let (path, users) = (data_dir.join("member/user-breaks"), &member.metrics.served_users);
+    let source = path.clone();
+    let mut stored = Breaks::new();
+    match tokio::task::spawn_blocking(move || read(&source)).await {
+        Ok(Ok(breaks)) => stored = breaks,
+        Ok(Err(error)) => tracing::warn!(path = %path.display(), %error, "cannot read the breaks of the users"),
+        Err(_) => {}
+    }
+    users.add_breaks(&stored);
+
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let (breaks, target) = (users.breaks(), path.clone());
+        if breaks == stored {
+            continue;
+        }
+        stored.clone_from(&breaks);
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write(&target, &breaks)).await {
+            tracing::warn!(path = %path.display(), %error, "cannot store the breaks of the users");
+        }
+    }
+}
+
+fn read(path: &Path) -> io::Result<Breaks> {
+    match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Breaks::new()),
+        bytes => Ok(serde_json::from_slice(&bytes?)?),
+    }
+}
+
+fn write(path: &Path, breaks: &Breaks) -> io::Result<()> {
+    let part = path.with_extension("part");
+    fs::write(&part, serde_json::to_vec(breaks)?)?;
+    fs::rename(part, path)
+}
