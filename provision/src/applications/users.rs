@@ -13,7 +13,7 @@ use crate::pki::{RevokedUsers, application_of};
 /// The user of a client.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct ManagedUser {
-    pub(super) name: String,
+    pub(crate) name: String,
     grants: BTreeSet<Grant>,
     is_root: bool,
 }

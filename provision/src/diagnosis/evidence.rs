@@ -1,6 +1,7 @@
 //! The claims behind the word "Healthy", and the evidence that a host gathers for them.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -45,6 +46,8 @@ pub(crate) struct JudgedClaim {
 pub(crate) struct Evidence {
     /// Whether an entry that was proposed through this host's member has been committed and applied.
     pub(crate) commit: Verdict,
+    /// How long that has taken.
+    pub(crate) commit_time: Option<Duration>,
     /// How often the server has recently ended after a successful start. `None` on a host without systemd.
     pub(crate) crashes: Option<Observed<usize>>,
     /// What the server would need for its next start, and may not use. `None` on a host without systemd.

@@ -15,6 +15,7 @@ mod rules;
 mod situation;
 #[cfg(test)]
 pub(crate) mod tests;
+mod traffic;
 
 pub(crate) use advice::Remedy;
 use advice::{Look, Permits, Step};

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::DiskLoss;
 use super::evidence::{DeniedPath, Evidence};
+use super::traffic::{RecentTraffic, ServedUser};
 use crate::backup::ahead::Ahead;
 use crate::backup::{Displacement, LastDrill};
 use crate::client::net::NoResponse;
@@ -209,6 +210,9 @@ pub(crate) struct Conditions {
     pub(crate) budgets: Vec<Budget>,
     /// The certificates of its clients, with a description of each. The first expires first.
     pub(crate) clients: Vec<(String, Validity)>,
+    /// The longest period first. Empty for etcd, and up to release 0.5.0.
+    pub(crate) traffic: Vec<RecentTraffic>,
+    pub(crate) served: Vec<ServedUser>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

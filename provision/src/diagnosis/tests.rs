@@ -641,10 +641,11 @@ fn host_in_its_first_boot_is_not_advised_to_bootstrap_or_recover() {
     }
 }
 
-fn proven_host() -> Observation {
+pub(crate) fn proven_host() -> Observation {
     let mut host = healthy_host();
     host.extended.evidence = Some(Evidence {
         commit: Verdict::Proven,
+        commit_time: Some(Duration::from_millis(2)),
         crashes: Some(Ok(0)),
         denied: Some(Ok(Vec::new())),
         untried_drop_in: Some(Ok(None)),

@@ -8,6 +8,7 @@ use super::{ACCEPT_TIMEOUT, TIMEOUT};
 use crate::applications::{ManagedUser, single_host};
 use crate::client::net::Timeouts;
 use crate::client::{MemberAddress, MemberClient, MemberError, holder};
+use crate::clock;
 use crate::cluster_file::history::{self, History};
 use crate::command::CommandError;
 use crate::config::{ClientEntry, Host, HttpUrl, Spec};
@@ -34,23 +35,28 @@ pub(super) fn deployed_users() -> Result<Option<Vec<ManagedUser>>, HostError> {
     Ok(state_file::read::<History>(history::PATH.as_ref())?.and_then(|history| history.users()))
 }
 
-/// Whether the member commits an entry, and whom it lets in.
-pub(super) fn ask_member(spec: &Spec, deployed: Option<Vec<ManagedUser>>) -> (Verdict, Observed<Access>) {
+/// Whether the member commits an entry, how long that takes, and whom it lets in.
+pub(super) fn ask_member(
+    spec: &Spec,
+    deployed: Option<Vec<ManagedUser>>,
+) -> (Verdict, Option<Duration>, Observed<Access>) {
     let mut client = match connect_to_voter(spec) {
         Ok(client) => client,
-        Err(why) => return (Verdict::Unknown(why.clone()), Err(why)),
+        Err(why) => return (Verdict::Unknown(why.clone()), None, Err(why)),
     };
 
     // A request for the alarms goes through the log, and changes no revision.
-    let commit = match client.alarms() {
-        Ok(_) => Verdict::Proven,
+    let start_time = clock::now();
+    let (commit, commit_time) = match client.alarms() {
+        Ok(_) => (Verdict::Proven, Some(clock::now() - start_time)),
         Err(error) if is_unavailable(&error) => {
-            return (Verdict::Refuted(error.to_string()), Err(error.to_string()));
+            return (Verdict::Refuted(error.to_string()), None, Err(error.to_string()));
         }
-        Err(error) => Verdict::Unknown(error.to_string()),
+        Err(error) => (Verdict::Unknown(error.to_string()), None),
     };
     (
         commit,
+        commit_time,
         access(spec, &mut client, deployed).map_err(|error| error.to_string()),
     )
 }

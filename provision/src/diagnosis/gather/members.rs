@@ -426,6 +426,8 @@ fn parse_conditions(status: &MemberStatus, mut reported: ConditionsResponse) -> 
         filling: filling.collect(),
         budgets: budgets.collect(),
         clients: clients.collect(),
+        traffic: reported.traffic.iter().map(Into::into).collect(),
+        served: reported.served.iter().map(Into::into).collect(),
     }
 }
 

@@ -155,9 +155,10 @@ impl<'a> Observer<'a> {
         let (members, comparison) = (members.wait(), comparison.map(Part::wait).unwrap_or_default());
         errors.0.extend(members.errors.0);
         let evidence = proposal.zip(other_store).map(|(proposal, other_store)| {
-            let ((commit, access), other_store) = (proposal.wait(), other_store.wait_up_to(limit));
+            let ((commit, commit_time, access), other_store) = (proposal.wait(), other_store.wait_up_to(limit));
             Evidence {
                 commit,
+                commit_time,
                 crashes: crashes.map(Part::wait),
                 denied: denied.clone(),
                 untried_drop_in: since_last_start.as_ref().map(host::untried_drop_in),

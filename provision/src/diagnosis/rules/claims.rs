@@ -152,9 +152,11 @@ impl Situation {
             found.push(operation);
         }
 
-        let claims = Vec::from_iter(Claim::ALL.map(|claim| self.judge(claim, &found)));
+        let doubts = self.doubts();
+        let claims = Vec::from_iter(Claim::ALL.map(|claim| self.judge(claim, &found, &doubts)));
         if found.iter().all(|finding| !finding.state.affects_service()) {
-            found.extend(self.unproven(&claims, &found));
+            let unproven = self.unproven(&claims, &found);
+            found.extend(doubts.into_iter().map(|(_, finding)| finding).chain(unproven));
         }
         Diagnosis {
             claims,
@@ -163,18 +165,21 @@ impl Situation {
     }
 
     /// The evidence of the serving members.
-    fn evidence(&self) -> impl Iterator<Item = (&Member, &Observation, &Evidence)> {
+    pub(super) fn evidence(&self) -> impl Iterator<Item = (&Member, &Observation, &Evidence)> {
         let serving = self.observed().filter(|(member, _)| member.is_serving());
         serving.filter_map(|(member, observation)| Some((member, observation, observation.extended.evidence.as_ref()?)))
     }
 
-    fn judge(&self, claim: Claim, found: &[Finding]) -> JudgedClaim {
+    fn judge(&self, claim: Claim, found: &[Finding], doubts: &[(Claim, Finding)]) -> JudgedClaim {
         let refutation = found.iter().find(|finding| claim.is_refuted_by(finding.state));
         let gap = self.gaps(claim, found).next();
         let verdict = match (refutation, gap) {
             (Some(finding), _) => Verdict::Refuted(finding.summary()),
             (None, Some((member, gap))) => Verdict::Unknown(format!("{}: {}", member.name, gap.reason())),
-            (None, None) => Verdict::Proven,
+            (None, None) => match doubts.iter().find(|(doubted, _)| *doubted == claim) {
+                Some((_, finding)) => Verdict::Unknown(finding.summary()),
+                None => Verdict::Proven,
+            },
         };
         JudgedClaim { claim, verdict }
     }
@@ -281,7 +286,7 @@ impl Situation {
 
     /// The users that should exist, and the cluster's file if `deploy` makes them, and not `apply`. If that command would
     /// change more, the error says what a person must do.
-    fn wanted_users(
+    pub(super) fn wanted_users(
         &self,
         observation: &Observation,
         access: &Access,

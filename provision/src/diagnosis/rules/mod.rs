@@ -8,6 +8,7 @@ mod claims;
 mod clock;
 mod deployment;
 mod disk;
+mod experience;
 mod first_boot;
 mod maintenance;
 mod membership;

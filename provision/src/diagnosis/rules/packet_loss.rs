@@ -7,8 +7,24 @@ use provision_base::text::{list_words, pluralize};
 use super::is_explained;
 use crate::diagnosis::{Condition, Finding, Look, Member, Situation, State, Step};
 
+/// The hosts that may be why these links lose packets, and a clause that says so.
+///
+/// One link does not show at which of its ends the cause is. Several do, if they have a host in common.
+pub(super) fn locate_loss<'a>(links: &[[&'a str; 2]]) -> Option<(Vec<&'a str>, String)> {
+    let hosts = Vec::from_iter(BTreeSet::from_iter(links.iter().flatten().copied()));
+    let is_common = |host: &&str| links.iter().all(|link| link.contains(host));
+    let common = Vec::from_iter(hosts.iter().copied().filter(is_common));
+    match common[..] {
+        _ if hosts.is_empty() => None,
+        [host] => Some((common, format!("{host} loses packets"))),
+        _ => {
+            let cause = format!("the network between {} loses packets", list_words(&hosts));
+            Some((hosts, cause))
+        }
+    }
+}
+
 impl Situation {
-    /// One link does not show at which of its ends the cause is. Several do, if they have a host in common.
     pub(super) fn packet_loss(&self, known: &[Finding]) -> Option<Finding> {
         let is_candidate = |member: &Member| {
             matches!(member.condition, Condition::Serving | Condition::NoLeader) && !is_explained(member, known)
@@ -23,18 +39,7 @@ impl Situation {
             }
         }
 
-        let mut hosts = Vec::from_iter(BTreeSet::from_iter(links.iter().flatten().copied()));
-        let is_common = |host: &&str| links.iter().all(|link| link.contains(host));
-        let common = Vec::from_iter(hosts.iter().copied().filter(is_common));
-        let cause = match common[..] {
-            _ if hosts.is_empty() => return None,
-            [host] => {
-                hosts = vec![host];
-                format!("{host} loses packets")
-            }
-            _ => format!("the network between {} loses packets", list_words(&hosts)),
-        };
-
+        let (hosts, cause) = locate_loss(&links)?;
         let is_absent = |member: &Member| hosts.contains(&member.name.as_str()) && !member.is_serving();
         let (state, effect) = if self.members.iter().any(is_absent) {
             (self.state_of_absence(), self.effect_of_absence())

@@ -14,6 +14,13 @@ const HEADINGS: [&str; 9] = [
 pub(crate) fn render(situation: &Situation, diagnosis: &Diagnosis) -> String {
     let loss = format!("Loss: {}.", DiskLoss::of_cluster(situation));
     let mut sections = vec![diagnosis.headline(), table(situation, diagnosis), loss];
+    // The links would fill the screen, and a finding names those that lose packets.
+    let seen = situation
+        .experience()
+        .into_iter()
+        .filter(|line| line.topic != "network");
+    let seen = Vec::from_iter(seen.map(|line| format!("{}.", line.text)));
+    sections.extend((!seen.is_empty()).then(|| seen.join("\n")));
     sections.extend(diagnosis.further());
     sections.join("\n\n")
 }

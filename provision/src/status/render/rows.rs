@@ -39,6 +39,7 @@ impl HostStatus {
         rows.conditions(&conditions);
         rows.certificates(&conditions);
         rows.cluster();
+        rows.experience();
         rows.maintenance();
         rows.rows
     }
@@ -357,6 +358,16 @@ impl Rows<'_> {
         }
         for text in extended.rotation.iter().chain(&settings.shared_ca) {
             self.warn("tls", text);
+        }
+    }
+
+    /// The other hosts show the requests and the links of their own members.
+    fn experience(&mut self) {
+        let situation = &self.status.situation;
+        for line in situation.experience() {
+            if line.member.is_none_or(|member| member == situation.members[0].name) {
+                self.add(line.is_good, line.topic, &line.text, json!({}));
+            }
         }
     }
 

@@ -1,0 +1,228 @@
+//! Judges the claims by what the members have seen of their clients and of their links.
+//!
+//! A probe from the inside can succeed while clients fail. These signs then leave a claim unproven. They do not refute
+//! it, because they also remain for some seconds after an outage that has ended.
+
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use provision_base::text::list_words;
+
+use super::packet_loss::locate_loss;
+use super::server_log;
+use crate::diagnosis::evidence::Claim;
+use crate::diagnosis::traffic::{PeerTraffic, RecentTraffic, ServedUser};
+use crate::diagnosis::{Finding, Member, Situation, State};
+
+/// A healthy cluster commits within milliseconds.
+const COMMIT_TIME_MAX: Duration = Duration::from_secs(1);
+/// Many requests are bad if this share of those in the short period is slow or has failed.
+const BAD_REQUESTS_PERCENT: u64 = 10;
+/// Fewer bad requests in the long and in the short period are too small a sample.
+const BAD_REQUESTS_MIN: (u64, u64) = (10, 3);
+/// A healthy network loses far fewer segments, and an interruption of a second stays below this share.
+const RETRANSMITTED_PERCENT: u64 = 5;
+const RETRANSMITTED_MIN: u64 = 5;
+/// In seconds. An application that was served for less may be a command or a test.
+const SERVED_MIN: u64 = 120;
+/// In seconds. An application may need this long to restart, or to find a member that has restarted.
+const SILENCE_MIN: u64 = 60;
+/// An application counts as retired once it has been silent for as long as it was served, within these bounds in seconds.
+const RETIRED_AFTER: (u64, u64) = (3600, 24 * 3600);
+
+/// One line of what the members have seen.
+pub(crate) struct Experience<'a> {
+    /// `requests`, `network` or `clients`.
+    pub(crate) topic: &'static str,
+    /// `None` if the line is about the whole cluster.
+    pub(crate) member: Option<&'a str>,
+    pub(crate) text: String,
+    pub(crate) is_good: bool,
+}
+
+/// The direction from one member to another.
+struct Link<'a> {
+    from: &'a Member,
+    to: &'a Member,
+    period: &'a RecentTraffic,
+    sent: &'a PeerTraffic,
+}
+
+impl Link<'_> {
+    fn is_lossy(&self) -> bool {
+        let PeerTraffic {
+            segments,
+            retransmitted,
+            ..
+        } = *self.sent;
+        retransmitted >= RETRANSMITTED_MIN && retransmitted * 100 >= segments * RETRANSMITTED_PERCENT
+    }
+
+    fn describe(&self) -> String {
+        format!(
+            "{} {}",
+            self.from.name,
+            self.period.describe_link(self.sent, &self.to.name)
+        )
+    }
+}
+
+/// The short period of a member, if many of its requests are still bad.
+fn bad_period(traffic: &[RecentTraffic]) -> Option<&RecentTraffic> {
+    let (long, short) = (traffic.first()?, traffic.last()?);
+    let bad = |period: &RecentTraffic| period.slow + period.failed;
+    let is_large_sample = bad(long) >= BAD_REQUESTS_MIN.0 && bad(short) >= BAD_REQUESTS_MIN.1;
+    (is_large_sample && bad(short) * 100 >= short.requests * BAD_REQUESTS_PERCENT).then_some(short)
+}
+
+/// Whether a user that was served without a break is silent, and its earlier breaks do not explain that.
+fn has_fallen_silent(user: &ServedUser) -> bool {
+    let retired_after = user.served_seconds.clamp(RETIRED_AFTER.0, RETIRED_AFTER.1);
+    let is_silent = (SILENCE_MIN..retired_after).contains(&user.silent_seconds);
+
+    // A job runs for less time than it pauses, and closes its connections when it ends.
+    let is_unusual = user.served_seconds >= user.break_seconds && user.silent_seconds / 2 >= user.break_seconds;
+    user.served_seconds >= SERVED_MIN && is_silent && (is_unusual || user.is_connection_lost)
+}
+
+impl Situation {
+    /// The findings that leave a claim unproven, a cause before its consequences.
+    pub(super) fn doubts(&self) -> Vec<(Claim, Finding)> {
+        let of_commits = self.lost_packets().into_iter().chain(self.bad_requests());
+        let of_commits = of_commits.chain(self.slow_commits());
+        let of_applications = self.silent_applications().map(|finding| (Claim::Applications, finding));
+        let of_commits = of_commits.map(|finding| (Claim::Commits, finding));
+        of_commits.chain(of_applications).collect()
+    }
+
+    /// The requests of each member that has had some, each link, and each application that has been served.
+    pub(crate) fn experience(&self) -> Vec<Experience<'_>> {
+        let mut lines = Vec::new();
+        for (member, traffic) in self.traffic() {
+            if let Some(long) = traffic.first().filter(|long| long.requests > 0) {
+                lines.push(Experience {
+                    topic: "requests",
+                    member: Some(&member.name),
+                    text: format!("{} had {}", member.name, long.describe_requests()),
+                    is_good: bad_period(traffic).is_none(),
+                });
+            }
+        }
+        lines.extend(self.links().map(|link| Experience {
+            topic: "network",
+            member: Some(&link.from.name),
+            text: link.describe(),
+            is_good: !link.is_lossy(),
+        }));
+        lines.extend(self.applications().map(|user| Experience {
+            topic: "clients",
+            member: None,
+            text: format!("{} was {}", user.name, user.describe()),
+            is_good: !self.is_silent(user),
+        }));
+        lines
+    }
+
+    fn traffic(&self) -> impl Iterator<Item = (&Member, &[RecentTraffic])> {
+        self.responses()
+            .map(|(member, response)| (member, &response.conditions.traffic[..]))
+    }
+
+    /// The links between the members that respond, in the short period.
+    fn links(&self) -> impl Iterator<Item = Link<'_>> {
+        let periods = self
+            .traffic()
+            .filter_map(|(from, traffic)| Some((from, traffic.last()?)));
+        periods.flat_map(move |(from, period)| {
+            period.peers.iter().filter_map(move |sent| {
+                let mut responses = self.responses();
+                let (to, _) = responses.find(|(_, response)| response.status.member_id == sent.member_id)?;
+                Some(Link { from, to, period, sent })
+            })
+        })
+    }
+
+    /// A lost acknowledgement also causes a retransmission, so the direction of a link does not say which end is at fault.
+    fn lost_packets(&self) -> Option<Finding> {
+        let lossy = Vec::from_iter(self.links().filter(Link::is_lossy));
+        let worst = lossy.iter().max_by_key(|link| link.sent.retransmitted)?;
+        let ends = Vec::from_iter(
+            lossy
+                .iter()
+                .map(|link| [link.from.name.as_str(), link.to.name.as_str()]),
+        );
+        let (hosts, cause) = locate_loss(&ends)?;
+        let remedy = self.check_again_after(format!(
+            "check the interfaces and the network of {}",
+            list_words(&hosts)
+        ));
+        let effect = "requests can be slow or time out";
+        Some(Finding::about(&hosts, State::Unproven, &cause, effect, remedy).detail(worst.describe()))
+    }
+
+    fn bad_requests(&self) -> impl Iterator<Item = Finding> {
+        self.traffic().filter_map(|(member, traffic)| {
+            let detail = bad_period(traffic)?.describe_requests();
+            Some(slow_service(member, "many requests are slow or fail").detail(detail))
+        })
+    }
+
+    fn slow_commits(&self) -> impl Iterator<Item = Finding> {
+        self.evidence().filter_map(|(member, _, evidence)| {
+            let time = evidence.commit_time.filter(|time| *time > COMMIT_TIME_MAX)?;
+            Some(slow_service(member, "a commit was slow").detail(format!("{:.1} s", time.as_secs_f64())))
+        })
+    }
+
+    /// Each user of `[[clients]]` that has been served, as the member that has served it last reports it.
+    fn applications(&self) -> impl Iterator<Item = &ServedUser> {
+        let wanted = self.evidence().find_map(|(_, observation, evidence)| {
+            Some(self.wanted_users(observation, evidence.access.as_ref().ok()?).0)
+        });
+        wanted.into_iter().flatten().filter_map(|wanted| {
+            let served = self.responses().flat_map(|(_, response)| &response.conditions.served);
+            served
+                .filter(|user| user.name == wanted.name)
+                .min_by_key(|user| user.silent_seconds)
+        })
+    }
+
+    /// An application may have moved to a member that reports nothing, or that has just restarted.
+    fn is_silent(&self, user: &ServedUser) -> bool {
+        let has_observed = |member| {
+            let long = self
+                .response_of(member)
+                .and_then(|response| response.conditions.traffic.first());
+            long.is_some_and(|long| long.seconds >= SILENCE_MIN)
+        };
+        has_fallen_silent(user) && self.members.iter().all(has_observed)
+    }
+
+    fn silent_applications(&self) -> impl Iterator<Item = Finding> {
+        let silent = self.applications().filter(|user| self.is_silent(user));
+        silent.map(|user| {
+            let name = &user.name;
+            let remedy = self
+                .check_again_after(format!(
+                    "check that {name} runs, and that no firewall or route blocks it"
+                ))
+                .hint(format!("if {name} is retired, remove it from [[clients]]"));
+            let cause = format!("the application {name} has fallen silent");
+            let effect = "it has stopped, or it cannot reach the store";
+            Finding::about(&self.members, State::Unproven, &cause, effect, remedy).detail(user.describe())
+        })
+    }
+}
+
+fn slow_service(member: &Member, cause: &str) -> Finding {
+    let remedy = server_log().note("to see where requests spend their time");
+    Finding::on(
+        &member.name,
+        State::Unproven,
+        cause,
+        "clients may time out",
+        remedy.on(&[member]),
+    )
+}
