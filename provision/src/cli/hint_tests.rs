@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use clap::error::{ContextKind, ErrorKind};
 
 use super::definition;
+use super::rules::Invocation;
+use super::table::Changes;
 
 const MACRO: &str = "shell_command!";
 /// Stands for a word that is known only at run time.
@@ -105,6 +107,41 @@ fn every_advised_command_parses() {
     }
     assert!(count > 50, "only {count} commands were found");
     assert!(problems.is_empty(), "{}", problems.join("\n"));
+}
+
+/// The diagnosis advises a look without a plan.
+#[test]
+fn looks_of_the_diagnosis_change_nothing() {
+    const READERS: [&str; 5] = [
+        "journalctl",
+        "du",
+        "systemctl status",
+        "holdfast du",
+        "holdfast endpoint hashkv",
+    ];
+
+    let steps = include_str!("../diagnosis/advice/step.rs");
+    let (_, rest) = steps.split_once("\nimpl Look {").expect("the commands of the looks");
+    let (looks, _) = rest.split_once("\n}").expect("their end");
+    let calls = Vec::from_iter(looks.split(MACRO).skip(1).map(words));
+    assert!(calls.len() > 10, "{calls:?}");
+
+    for words in calls {
+        let line = words.join(" ");
+        if words[0] != "provision" {
+            assert!(READERS.iter().any(|reader| line.starts_with(reader)), "{line}");
+            continue;
+        }
+        let arguments = definition().try_get_matches_from(&words).expect("a valid command");
+        let row = Invocation::new(&arguments).properties;
+
+        // The row of `check` stands for `--fix` too.
+        let only_plans = words.contains(&"--plan") || line == "provision check";
+        assert!(
+            row.changes == Changes::Nothing || (row.plan.is_some() && only_plans),
+            "{line}"
+        );
+    }
 }
 
 #[test]

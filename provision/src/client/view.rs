@@ -119,6 +119,11 @@ impl ClusterView {
             .then(|| voting.filter(|other| *other != id).collect())
     }
 
+    /// The members that count as healthy when the member `name` is replaced.
+    pub(crate) fn healthy_for_replacing(&self, name: &str) -> BTreeSet<MemberId> {
+        self.voting_beside_corrupt(name).unwrap_or_else(|| self.serving())
+    }
+
     pub(crate) fn member(&self, id: MemberId) -> Option<&MemberView> {
         self.members.iter().find(|member| member.listed.id == id)
     }

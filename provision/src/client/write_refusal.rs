@@ -17,6 +17,13 @@ pub(crate) enum WriteRefusal {
     Budget { prefix: String },
 }
 
+impl WriteRefusal {
+    /// Whether the size of the whole store, with its history, is the cause.
+    pub(crate) fn is_of_store(&self) -> bool {
+        !matches!(self, WriteRefusal::Budget { .. })
+    }
+}
+
 impl fmt::Display for WriteRefusal {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

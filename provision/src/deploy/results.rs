@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::drift::Drift;
 use crate::backup::BackupMeta;
 use crate::config::{ClusterId, MemberId};
-use crate::diagnosis::{DiagnosisJson, DiskLoss, Finding};
+use crate::diagnosis::{Advice, DiagnosisJson, DiskLoss, Finding};
 use crate::maintenance::commands::update_os::UpdateResult;
 
 /// The result of `--plan`.
@@ -52,7 +52,7 @@ pub(crate) struct DeployedCluster {
     pub(super) members: Vec<DeployedMember>,
     /// Whether a member has raised the alarm NOSPACE.
     pub(super) out_of_space: bool,
-    pub(super) findings: Vec<Finding>,
+    pub(super) findings: Vec<Finding<Advice>>,
     /// The file on this machine that sets a client's variables.
     pub(super) client_env: PathBuf,
     pub(super) elapsed_ms: u64,

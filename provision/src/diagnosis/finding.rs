@@ -7,8 +7,9 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 
-use super::Remedy;
+use super::advice::Postponed;
 use super::evidence::JudgedClaim;
+use super::{Advice, Remedy, Situation};
 use crate::command::{CommandError, ErrorKind, Hint, ShellCommand};
 use crate::exit_code::Exit;
 
@@ -109,8 +110,10 @@ impl State {
 }
 
 /// One thing that is wrong. It reads "CAUSE (DETAIL), so EFFECT".
+///
+/// A rule makes it with a [`Remedy`]. Only one with an [`Advice`] has a command to show.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Finding {
+pub(crate) struct Finding<R = Remedy> {
     pub(crate) state: State,
     pub(crate) exit: Exit,
     pub(crate) hosts: Vec<String>,
@@ -118,7 +121,7 @@ pub(crate) struct Finding {
     /// The evidence from the first host, such as an error message.
     detail: Option<String>,
     effect: String,
-    pub(crate) remedy: Remedy,
+    pub(crate) remedy: R,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,6 +130,8 @@ enum Cause {
     OnHosts(String),
     /// It names the hosts itself, or concerns all of them.
     Clause(String),
+    /// The evidence fits both of these clauses.
+    Either([String; 2]),
 }
 
 impl Finding {
@@ -151,6 +156,23 @@ impl Finding {
         }
     }
 
+    /// A finding whose evidence has two explanations, each with its own remedy. `remedy` must be right for both.
+    pub(super) fn either(
+        hosts: &[impl AsRef<str>],
+        state: State,
+        explanations: [(String, Remedy); 2],
+        effect: &str,
+        remedy: Remedy,
+    ) -> Finding {
+        let cause = Cause::Either(explanations.each_ref().map(|(cause, _)| cause.clone()));
+        let add = |remedy: Remedy, (cause, own)| remedy.or_remedy(format!("if {cause}"), own);
+        let remedy = explanations.into_iter().fold(remedy, add);
+        Finding {
+            cause,
+            ..Finding::about(hosts, state, "", effect, remedy)
+        }
+    }
+
     pub(super) fn detail(mut self, detail: impl std::fmt::Display) -> Finding {
         // The headline is one line, also if an error has several.
         let line = detail.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
@@ -162,28 +184,27 @@ impl Finding {
         Finding { exit, ..self }
     }
 
-    /// Adds the hosts of `other` if it says the same about them. Returns whether it does.
-    pub(super) fn merge(&mut self, other: &Finding) -> bool {
-        let has_same_remedy = self.remedy.step == other.remedy.step && self.remedy.action == other.remedy.action;
-        if (self.state, &self.cause, &self.effect) != (other.state, &other.cause, &other.effect) || !has_same_remedy {
-            return false;
+    /// Consults the plan of the remedy.
+    pub(crate) fn advised(self, situation: &Situation) -> Finding<Advice> {
+        Finding {
+            state: self.state,
+            exit: self.exit,
+            hosts: self.hosts,
+            cause: self.cause,
+            detail: self.detail,
+            effect: self.effect,
+            remedy: situation.advise(self.remedy),
         }
-        for (own, further) in [
-            (&mut self.hosts, &other.hosts),
-            (&mut self.remedy.run_on, &other.remedy.run_on),
-        ] {
-            own.extend(further.iter().cloned());
-            own.sort();
-            own.dedup();
-        }
-        true
     }
+}
 
+impl<R> Finding<R> {
     /// The cause with its hosts, but without the detail, which may change from one moment to the next.
     pub(crate) fn short_cause(&self) -> String {
         match &self.cause {
             Cause::OnHosts(cause) => format!("{cause} on {}", list_words(&self.hosts)),
             Cause::Clause(clause) => clause.clone(),
+            Cause::Either([first, second]) => format!("either {first}, or {second}"),
         }
     }
 
@@ -198,10 +219,29 @@ impl Finding {
     pub(crate) fn summary(&self) -> String {
         format!("{}, so {}", self.cause(), self.effect)
     }
+}
+
+impl Finding<Advice> {
+    /// Adds the hosts of `other` if it says the same about them. Returns whether it does.
+    pub(super) fn merge(&mut self, other: &Finding<Advice>) -> bool {
+        let says_same = (self.state, &self.cause, &self.effect) == (other.state, &other.cause, &other.effect);
+        if !says_same || !self.remedy.merge(&other.remedy) {
+            return false;
+        }
+        self.hosts.extend(other.hosts.iter().cloned());
+        self.hosts.sort();
+        self.hosts.dedup();
+        true
+    }
 
     /// The lines for a finding that is not in the headline.
     pub(crate) fn as_further(&self) -> String {
-        format!("Also, {}.\n  {}", self.summary(), self.remedy.next_line())
+        let start = format!("Also, {}.\n  {}", self.summary(), self.remedy.next_line());
+        let hints = match self.cause {
+            Cause::Either(_) => self.remedy.hints(),
+            _ => self.remedy.caveats(),
+        };
+        hints.iter().fold(start, |text, hint| format!("{text}\n    {hint}"))
     }
 
     /// The error of a command that cannot continue because of this finding.
@@ -224,10 +264,16 @@ struct FindingJson<'a> {
     when: Option<String>,
     run_on: &'a [String],
     action: Option<&'a str>,
-    alternatives: Vec<Hint>,
+    alternatives: &'a [Hint],
+    /// What the command takes away, according to its plan.
+    losses: &'a [String],
+    /// The commands that must wait for this one.
+    postponed: &'a [Postponed],
+    /// The possible causes, if the evidence does not decide between them.
+    explanations: &'a [String],
 }
 
-impl Serialize for Finding {
+impl Serialize for Finding<Advice> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let json = FindingJson {
             state: self.state,
@@ -239,13 +285,19 @@ impl Serialize for Finding {
             when: self.remedy.when(),
             run_on: &self.remedy.run_on,
             action: self.remedy.action.as_deref(),
-            alternatives: self.remedy.hints(),
+            alternatives: &self.remedy.alternatives,
+            losses: &self.remedy.losses,
+            postponed: &self.remedy.postponed,
+            explanations: match &self.cause {
+                Cause::Either(both) => both,
+                _ => &[],
+            },
         };
         json.serialize(serializer)
     }
 }
 
-impl JsonSchema for Finding {
+impl JsonSchema for Finding<Advice> {
     fn schema_name() -> Cow<'static, str> {
         "Finding".into()
     }
@@ -263,7 +315,7 @@ pub(crate) struct DiagnosisJson {
     /// The remedy of the first finding.
     command: Option<ShellCommand>,
     /// The most causal first.
-    findings: Vec<Finding>,
+    findings: Vec<Finding<Advice>>,
     /// Empty unless the evidence was gathered.
     claims: Vec<JudgedClaim>,
 }
@@ -282,7 +334,7 @@ pub(crate) struct Diagnosis {
     /// The state of the members if they are healthy, such as "3 of 3 members serving".
     pub(crate) serving: String,
     /// The most causal first.
-    pub(crate) findings: Vec<Finding>,
+    pub(crate) findings: Vec<Finding<Advice>>,
     /// Empty unless the evidence was gathered.
     pub(crate) claims: Vec<JudgedClaim>,
 }
@@ -305,11 +357,11 @@ impl Diagnosis {
     }
 
     /// The first finding that is more than a warning or a pending change.
-    pub(crate) fn failure(&self) -> Option<&Finding> {
+    pub(crate) fn failure(&self) -> Option<&Finding<Advice>> {
         self.findings.iter().find(|finding| finding.exit == Exit::Unhealthy)
     }
 
-    pub(crate) fn find(&self, state: State) -> Option<&Finding> {
+    pub(crate) fn find(&self, state: State) -> Option<&Finding<Advice>> {
         self.findings.iter().find(|finding| finding.state == state)
     }
 

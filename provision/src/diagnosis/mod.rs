@@ -17,8 +17,8 @@ mod situation;
 pub(crate) mod tests;
 mod traffic;
 
-pub(crate) use advice::Remedy;
-use advice::{Look, Permits, Step};
+pub(crate) use advice::Advice;
+use advice::{Look, Permits, Remedy, Step};
 pub(crate) use disk_loss::DiskLoss;
 pub(crate) use finding::{Diagnosis, DiagnosisJson, Finding, State};
 pub(crate) use gather::{ObservedPeer, Observer, Scope, observe_peer};

@@ -238,6 +238,7 @@ pub(crate) struct Settings {
     pub(crate) data_dir: String,
     pub(crate) quota_bytes: u64,
     pub(crate) database_warning: Option<ByteSize>,
+    pub(crate) is_compaction_off: bool,
     pub(crate) certificate_warning: Duration,
     /// The names in `cluster.members`.
     pub(crate) members: Vec<String>,
@@ -397,6 +398,8 @@ pub(crate) struct Drift {
     pub(crate) paths: Vec<String>,
     /// The command that restores them, if it needs no consent, applies no edit, and interrupts no client.
     pub(crate) cure: Option<Cure>,
+    /// What `provision apply` would take away, including the service during a restart.
+    pub(crate) losses: Vec<String>,
     /// Why no command applies the configuration until it says whom the store lets in.
     pub(crate) open_choice: Option<OpenChoice>,
 }

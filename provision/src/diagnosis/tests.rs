@@ -1,5 +1,7 @@
 //! The headline for reports that no container can produce quickly. `tests/incidents` has the real faults.
 
+mod advice;
+
 use std::time::Duration;
 
 use super::evidence::{Access, AccessFix, Claim, DeniedPath, Evidence, Verdict};
@@ -554,7 +556,8 @@ fn hosts_of_another_release_are_not_proven_and_keep_their_exit_code() {
 
         for exit in [Exit::Unhealthy, Exit::ChangesPending, Exit::BadConfiguration] {
             let diagnosis = with_other_release(&Hosts::healthy(), current, exit);
-            let has_verdict = |finding: &Finding| finding.summary().contains("c (its own status, of release 0.5.0");
+            let has_verdict =
+                |finding: &Finding<Advice>| finding.summary().contains("c (its own status, of release 0.5.0");
             assert!(diagnosis.findings.iter().any(has_verdict), "{diagnosis:?}");
             assert_eq!(diagnosis.exit(), exit);
         }

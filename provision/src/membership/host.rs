@@ -500,9 +500,8 @@ impl JoinEnvironment for HostJoinEnvironment<'_> {
         let own = own.filter(|own| own.cluster_id == cluster_id);
         // An unhealthy member does not count as serving, whatever its status says.
         let own = own.filter(|own| own.is_learner || health(&url).is_ok_and(|health| health.is_serving()));
-        let beside_corrupt = contact.view.voting_beside_corrupt(&self.name);
-        self.is_corrupt = beside_corrupt.is_some();
-        let healthy = beside_corrupt.unwrap_or_else(|| contact.view.serving());
+        self.is_corrupt = contact.view.voting_beside_corrupt(&self.name).is_some();
+        let healthy = contact.view.healthy_for_replacing(&self.name);
         self.via = Some(contact.via);
         Ok(JoinState {
             name: self.name.clone(),

@@ -158,7 +158,7 @@ pub(super) fn required_reading(situation: &Situation, goal: Goal) -> Result<Read
 
     if let Some(hidden) = situation.hidden_members() {
         // The diagnosis may know why, as with expired certificates.
-        let diagnosis = situation.diagnose();
+        let (diagnosis, hidden) = (situation.diagnose(), hidden.advised(situation));
         let refusal = diagnosis
             .failure()
             .unwrap_or(&hidden)

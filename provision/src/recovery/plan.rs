@@ -264,7 +264,7 @@ fn assemble(situation: &Situation, decision: &Decision) -> Result<Step, CommandE
 
     // A member gets its data from a leader, and one host cannot start the others.
     if situation.file.is_none() && !joins.is_empty() && decision.way != Way::Keep {
-        return Err(situation.no_leader().error(ErrorKind::Unhealthy));
+        return Err(situation.no_leader().advised(situation).error(ErrorKind::Unhealthy));
     }
     Ok(Step::of_lines(Action::Assemble, [starts, joins].concat()))
 }

@@ -1,155 +1,174 @@
 //! What a finding tells the operator to do.
+//!
+//! A rule proposes a [`Remedy`], which cannot be printed. Only [`Situation::advise`] makes an [`Advice`] of it, after it has
+//! consulted the plan of the step.
 
+mod plan;
+mod remedy;
 mod step;
 
 use provision_base::text::list_words;
+use schemars::JsonSchema;
+use serde::Serialize;
 
+use self::plan::Refusal;
+use self::remedy::Alternative;
+pub(crate) use self::remedy::Remedy;
 pub(crate) use self::step::{Look, Permits, Step};
-use crate::command::{CommandError, Hint, ShellCommand};
+use super::Situation;
+use crate::command::{Hint, ShellCommand};
 
-/// The least drastic way to end a finding.
+/// A step whose plan does not refuse.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Remedy {
-    pub(super) step: Step,
+pub(crate) struct Advice {
+    step: Step,
     /// The hosts on each of which the command must run. Empty for the place where the diagnosis was made.
     pub(crate) run_on: Vec<String>,
-    /// What a person must do first, such as "free some space".
+    /// What a person must do first.
     pub(crate) action: Option<String>,
-    /// Any other qualification, such as "to see what it lacks".
-    pub(super) note: Option<String>,
-    /// For the cases in which the command is not the right one.
-    alternatives: Vec<Alternative>,
-    edit: Option<Edit>,
+    note: Option<String>,
+    /// What the step takes away, each as a clause.
+    pub(crate) losses: Vec<String>,
+    /// The steps that this one must precede.
+    pub(crate) postponed: Vec<Postponed>,
+    pub(crate) alternatives: Vec<Hint>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Alternative {
-    /// A step, and the condition under which it is the right one.
-    Step(String, Step),
-    /// A text, or the hint of a refusal.
-    Hint(Hint),
+/// A command that would help, but whose plan refuses now.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+pub(crate) struct Postponed {
+    pub(crate) command: ShellCommand,
+    pub(crate) reason: String,
 }
 
-/// How a remedy involves the settings.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Edit {
-    /// The action ends with a change of the settings.
-    Needed,
-    /// The remedy puts in force what somebody has changed on the host.
-    Made,
-}
-
-impl Remedy {
-    pub(super) fn look(look: Look) -> Remedy {
-        Remedy::new(Step::Look(look))
-    }
-
-    pub(super) fn new(step: Step) -> Remedy {
-        Remedy {
-            step,
-            run_on: Vec::new(),
-            action: None,
-            note: None,
-            alternatives: Vec::new(),
-            edit: None,
-        }
-    }
-
-    pub(super) fn on(mut self, hosts: &[impl AsRef<str>]) -> Remedy {
-        self.run_on = hosts.iter().map(|host| host.as_ref().to_owned()).collect();
-        self
-    }
-
-    pub(super) fn after(mut self, action: impl Into<String>) -> Remedy {
-        self.action = Some(action.into());
-        self
-    }
-
-    /// Like [`Remedy::after`], for an action that ends with a change of the settings.
-    pub(super) fn after_edit(mut self, action: impl Into<String>) -> Remedy {
-        self.edit = Some(Edit::Needed);
-        self.after(action)
-    }
-
-    pub(super) fn of_edit_on_host(mut self) -> Remedy {
-        self.edit = Some(Edit::Made);
-        self
-    }
-
-    /// The remedy for a cluster that is deployed from `file`, where an edit on a host would be drift. A command that only
-    /// restores a host's files remains, because it needs no other machine.
-    pub(super) fn for_cluster_file(self, file: &str) -> Remedy {
-        match self.edit {
-            None => self,
-            Some(Edit::Made) => Remedy::new(Step::deploy(file))
-                .after(format!("move that edit into the cluster's file {file}"))
-                .or("to discard the edit", Step::Deploy(file.to_owned(), Permits::OVERWRITE)),
-            Some(Edit::Needed) => {
-                let action = self.action.as_deref().unwrap_or_default();
-                let action = format!(
-                    "{} in the cluster's file {file}",
-                    action.trim_end_matches(" in provision.toml")
-                );
-                if ![Step::APPLY, Step::Reload].contains(&self.step) {
-                    return self.after(format!("{action} and deploy it"));
-                }
-                Remedy {
-                    alternatives: self.alternatives,
-                    ..Remedy::new(Step::deploy(file)).after(action)
-                }
+impl Situation {
+    /// The step of `remedy` with its losses or, if its plan refuses, what comes first.
+    pub(super) fn advise(&self, mut remedy: Remedy) -> Advice {
+        let mut postponed: Vec<Postponed> = Vec::new();
+        let losses = loop {
+            if let Some(file) = self.cluster_file() {
+                remedy = remedy.for_cluster_file(file);
             }
+            let Refusal { reason, mut first } = match self.plan(&remedy) {
+                Ok(losses) => break losses,
+                Err(refusal) => *refusal,
+            };
+
+            // Two steps may each need the other. A look is never refused, so this ends the loop.
+            let command = remedy.step.command();
+            if postponed.iter().any(|earlier| earlier.command == command) {
+                first = self.check_again_after("correct that");
+            } else {
+                postponed.push(Postponed { command, reason });
+            }
+            remedy = first.in_place_of(remedy);
+        };
+
+        // The refusal of that very command may be what the person must end first.
+        postponed.retain(|later| later.command != remedy.step.command());
+        Advice {
+            alternatives: Vec::from_iter(remedy.alternatives.iter().flat_map(|other| self.hints_for(other))),
+            run_on: self.other_hosts(remedy.run_on),
+            step: remedy.step,
+            action: remedy.action,
+            note: remedy.note,
+            losses,
+            postponed,
         }
     }
 
-    pub(super) fn note(mut self, note: &str) -> Remedy {
-        self.note = Some(note.to_owned());
-        self
+    /// An alternative whose plan refuses is left out.
+    fn hints_for(&self, alternative: &Alternative) -> Vec<Hint> {
+        let (condition, remedy) = match alternative {
+            Alternative::Hint(hint) => return vec![hint.clone()],
+            Alternative::Remedy(condition, remedy) => (condition, remedy),
+        };
+        let Ok(losses) = self.plan(remedy) else {
+            return Vec::new();
+        };
+
+        let run_on = self.other_hosts(remedy.run_on.clone());
+        let purpose = match when(&run_on, remedy.action.as_deref(), remedy.note.as_deref()) {
+            Some(when) => format!("{condition}, {when}"),
+            None => condition.clone(),
+        };
+        let losses = losses
+            .iter()
+            .map(|loss| Hint::text(format!("loss with that command: {loss}")));
+        [Hint::run(purpose, remedy.step.command())]
+            .into_iter()
+            .chain(losses)
+            .collect()
     }
 
-    /// Adds the step that is right under `condition`, such as "if the disk was replaced".
-    pub(super) fn or(mut self, condition: impl Into<String>, step: Step) -> Remedy {
-        self.alternatives.push(Alternative::Step(condition.into(), step));
-        self
+    /// Empty if `hosts` is only the one on which the diagnosis runs.
+    fn other_hosts(&self, hosts: Vec<String>) -> Vec<String> {
+        let is_here = self.file.is_none() && hosts == [self.members[0].name.as_str()];
+        if is_here { Vec::new() } else { hosts }
     }
+}
 
-    /// Adds a line without a command.
-    pub(super) fn hint(mut self, text: impl Into<String>) -> Remedy {
-        self.alternatives.push(Alternative::Hint(Hint::text(text)));
-        self
-    }
-
-    /// Adds the hints with which a command's plan has refused.
-    pub(super) fn hints_of(mut self, refusal: &CommandError) -> Remedy {
-        self.alternatives
-            .extend(refusal.hints().iter().cloned().map(Alternative::Hint));
-        self
-    }
-
+impl Advice {
     pub(crate) fn command(&self) -> ShellCommand {
         self.step.command()
     }
 
-    /// The lines that follow the command.
-    pub(crate) fn hints(&self) -> Vec<Hint> {
-        let hint = |alternative: &Alternative| match alternative {
-            Alternative::Step(condition, step) => Hint::run(condition, step.command()),
-            Alternative::Hint(hint) => hint.clone(),
-        };
-        self.alternatives.iter().map(hint).collect()
-    }
-
     /// Where or when to run the command, such as "on db-3".
     pub(crate) fn when(&self) -> Option<String> {
-        let place = (!self.run_on.is_empty()).then(|| format!("on {}", list_words(&self.run_on)));
-        let action = self.action.as_ref().map(|action| format!("after you {action}"));
-        let parts: Vec<String> = [place, action, self.note.clone()].into_iter().flatten().collect();
-        (!parts.is_empty()).then(|| parts.join(", "))
+        when(&self.run_on, self.action.as_deref(), self.note.as_deref())
     }
 
     pub(crate) fn next_line(&self) -> String {
         match self.when() {
             Some(when) => format!("Next, {when}: {}", self.command()),
             None => format!("Next: {}", self.command()),
+        }
+    }
+
+    /// Whether the command may be shown without anything else.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.when().is_none() && self.losses.is_empty()
+    }
+
+    /// What the plans say: the losses, and why other commands must wait.
+    pub(crate) fn caveats(&self) -> Vec<Hint> {
+        let losses = self.losses.iter().map(|loss| format!("loss: {loss}"));
+        let explain = |Postponed { command, reason }: &Postponed| format!("{command} must wait, because {reason}");
+        losses
+            .chain(self.postponed.iter().map(explain))
+            .map(Hint::text)
+            .collect()
+    }
+
+    /// All lines that follow the command.
+    pub(crate) fn hints(&self) -> Vec<Hint> {
+        [self.caveats(), self.alternatives.clone()].concat()
+    }
+
+    /// Adds the hosts of `other`, and what their plans say, if it has the same step. Returns whether it has.
+    pub(super) fn merge(&mut self, other: &Advice) -> bool {
+        if (&self.step, &self.action) != (&other.step, &other.action) {
+            return false;
+        }
+        add_missing(&mut self.run_on, &other.run_on);
+        self.run_on.sort();
+        add_missing(&mut self.losses, &other.losses);
+        add_missing(&mut self.postponed, &other.postponed);
+        true
+    }
+}
+
+fn when(run_on: &[String], action: Option<&str>, note: Option<&str>) -> Option<String> {
+    let place = (!run_on.is_empty()).then(|| format!("on {}", list_words(run_on)));
+    let action = action.map(|action| format!("after you {action}"));
+    let parts: Vec<String> = [place, action, note.map(str::to_owned)].into_iter().flatten().collect();
+    (!parts.is_empty()).then(|| parts.join(", "))
+}
+
+fn add_missing<T: Clone + PartialEq>(own: &mut Vec<T>, further: &[T]) {
+    for item in further {
+        if !own.contains(item) {
+            own.push(item.clone());
         }
     }
 }

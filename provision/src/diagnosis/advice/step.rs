@@ -1,6 +1,6 @@
 //! The closed set of commands that a finding can advise.
 
-use crate::command::guard::Consent;
+use crate::command::guard::Loss;
 use crate::command::{ShellCommand, shell_command};
 use crate::diagnosis::evidence::AccessFix;
 use crate::paths::SERVICE_ACCOUNT;
@@ -96,31 +96,36 @@ pub(crate) enum Step {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Permits {
     pub(crate) overwrites_drift: bool,
-    pub(crate) consents: Vec<Consent>,
+    /// The losses to which its flags consent.
+    pub(crate) accepted: Vec<Loss>,
 }
 
 impl Permits {
     pub(crate) const NONE: Permits = Permits {
         overwrites_drift: false,
-        consents: Vec::new(),
+        accepted: Vec::new(),
     };
     pub(crate) const OVERWRITE: Permits = Permits {
         overwrites_drift: true,
-        consents: Vec::new(),
+        accepted: Vec::new(),
     };
 
-    pub(crate) fn consenting(consents: impl IntoIterator<Item = Consent>) -> Permits {
+    pub(crate) fn accepting(accepted: Vec<Loss>) -> Permits {
         Permits {
             overwrites_drift: false,
-            consents: Vec::from_iter(consents),
+            accepted,
         }
+    }
+
+    pub(super) fn losses(&self) -> impl Iterator<Item = String> {
+        self.accepted.iter().map(|loss| loss.text.clone())
     }
 
     fn flags(&self) -> impl Iterator<Item = String> {
         let overwrite = self.overwrites_drift.then(|| "--overwrite-drift".to_owned());
         overwrite
             .into_iter()
-            .chain(self.consents.iter().flat_map(Consent::flag))
+            .chain(self.accepted.iter().flat_map(|loss| loss.consent.flag()))
     }
 }
 
@@ -162,7 +167,7 @@ impl Step {
         Step::DisableUnits(vec![unit.to_owned()])
     }
 
-    pub(crate) fn command(&self) -> ShellCommand {
+    pub(in crate::diagnosis) fn command(&self) -> ShellCommand {
         match self {
             Step::Look(look) => look.command(),
 

@@ -82,6 +82,7 @@ fn drift(configurations: &Configurations, edited: &PreparedTarget) -> Result<Dri
         first: first.unwrap_or_default(),
         has_edits,
         paths: paths(&plan),
+        losses: losses_of(edited, &plan),
         cure: if needs_operator {
             None
         } else {
@@ -128,6 +129,16 @@ fn cure(edited: &PreparedTarget, member: &MemberFacts, plan: &Plan) -> Option<Cu
         ..Request::apply()
     };
     is_harmless(&plan_all(edited, member, &overwrite)).then_some(Cure::Overwrite)
+}
+
+fn losses_of(edited: &PreparedTarget, plan: &Plan) -> Vec<String> {
+    let restarts = edited.facts.unit(SERVER_UNIT).ready && plan.restarts_server();
+    let restart = restarts.then(|| "the server restarts, which interrupts its clients".to_owned());
+    plan.losses
+        .iter()
+        .map(|loss| loss.text.clone())
+        .chain(restart)
+        .collect()
 }
 
 fn paths(plan: &Plan) -> Vec<String> {

@@ -11,7 +11,7 @@ use super::{Observer, ReadErrors};
 use crate::backup::{BackupError, LastDrill, LocalBackups};
 use crate::client::contact::own_peer;
 use crate::command::Failure;
-use crate::config::{AbsolutePath, ByteSize, ClientEntry, Cluster, Spec, TlsMode, shared_ca_risk};
+use crate::config::{AbsolutePath, ByteSize, ClientEntry, Cluster, Compaction, Spec, TlsMode, shared_ca_risk};
 use crate::desired::space::{DiskUsage, FileSystem};
 use crate::desired::state::{PENDING_PATH, READ_ONLY_SOCKET_UNIT, desired_units};
 use crate::desired::{ARCHIVE_UNIT, PKI_UNIT};
@@ -106,6 +106,7 @@ pub(super) fn settings(observer: Observer<'_>, open_listener: Option<String>) ->
         data_dir: dirs.data.display().to_string(),
         quota_bytes: spec.quota.bytes(),
         database_warning: spec.alerts.database_warning,
+        is_compaction_off: matches!(spec.compaction, Compaction::Off),
         certificate_warning: spec.alerts.certificate_warning.as_duration(),
         members: names.collect(),
         shared_ca: shared_ca_risk(&spec.tls, &spec.flags),

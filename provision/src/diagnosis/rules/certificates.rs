@@ -1,7 +1,7 @@
 //! The findings about the certificates of a host and of its clients.
 
 use crate::client::net::Reason;
-use crate::command::guard::Consent;
+use crate::command::guard::{Consent, Loss};
 use crate::config::{HttpUrl, exposure, quorum};
 use crate::diagnosis::observation::{Certificate, Observed, Renewal, Validity};
 use crate::diagnosis::{Finding, Look, Member, Observation, Permits, Remedy, Situation, State, Step};
@@ -57,7 +57,7 @@ impl Situation {
 
         if let Some(lost) = &observation.lost_ca {
             let (cause, effect) = ("the CA's key is missing", "no certificate can be issued or renewed");
-            findings.push(finding(State::Degraded, cause, effect, remedy_for_lost_ca(lost)));
+            findings.push(finding(State::Degraded, cause, effect, Remedy::for_lost_ca(lost)));
         }
 
         findings.extend(self.missing_ca_key(member, observation));
@@ -215,12 +215,11 @@ impl Situation {
             (true, _) => (State::CertificateExpiring, "new connections will fail from then on"),
         };
 
-        // One command for all hosts, if any of them cannot renew by itself.
         let mut remedy = match file.renewal {
             Renewal::Operator => self.check_again_after("install new files"),
             Renewal::Rotation => Remedy::new(Step::RotateCa(self.file.clone())),
-            _ if self.observations().any(cannot_renew) => self.reissue(),
-            _ => Remedy::new(Step::RenewCertificates { all: false }).on(&[member]),
+
+            Renewal::ThisHost | Renewal::Signer => Remedy::new(Step::RenewCertificates { all: false }).on(&[member]),
         };
         if is_rejected && remedy.action.is_none() {
             remedy = remedy.after("put the cluster's ca.crt back, if it was replaced");
@@ -228,16 +227,10 @@ impl Situation {
         Some(Finding::on(&member.name, state, cause, effect, remedy).detail(detail))
     }
 
-    /// `apply` also updates the applications' files, and fails without the CA's key.
-    pub(super) fn require_lost_ca_key(&self, findings: &mut [Finding]) {
-        let Some(lost) = self.observations().find_map(|observation| observation.lost_ca.as_ref()) else {
-            return;
-        };
-        for finding in findings {
-            if finding.remedy.step == Step::APPLY && finding.remedy.action.is_none() {
-                finding.remedy = remedy_for_lost_ca(lost);
-            }
-        }
+    /// Why `provision pki renew` would fail on some host, and the one remedy for all hosts.
+    pub(in crate::diagnosis) fn renewal_obstacle(&self) -> Option<(&'static str, Remedy)> {
+        let reason = self.observations().find_map(why_renewal_fails)?;
+        Some((reason, self.reissue()))
     }
 
     /// A deployment brings certificates to a host over SSH, and the CA's key.
@@ -246,32 +239,31 @@ impl Situation {
             return Remedy::new(Step::deploy(file));
         }
         if let Some(lost) = self.observations().find_map(|observation| observation.lost_ca.as_ref()) {
-            return remedy_for_lost_ca(lost);
+            return Remedy::for_lost_ca(lost);
         }
-        self.check_again_after(self.deploy_again()).or(
-            "without such a file, this says what is needed",
-            Step::RenewCertificates { all: false },
-        )
+        self.check_again_after(self.deploy_again())
+            .hint("without such a file, the error of provision pki renew says what is needed")
     }
 }
 
-fn remedy_for_lost_ca(lost: &LostCa) -> Remedy {
-    let replace = Step::Apply(Permits::consenting([Consent::NewCa(lost.cluster.clone())]));
-    let step = if lost.has_bundle {
-        format!("move {} aside, and run", lost.dir)
-    } else {
-        "run".to_owned()
-    };
-    Remedy::new(Step::APPLY)
-        .after(format!("put a copy of {} back", lost.key))
-        .or(
-            format!("for a new CA, with which all clients need new files, {step}"),
-            replace,
-        )
+impl Remedy {
+    pub(in crate::diagnosis) fn for_lost_ca(lost: &LostCa) -> Remedy {
+        let loss = Loss {
+            consent: Consent::NewCa(lost.cluster.clone()),
+            text: "all clients need new files".to_owned(),
+        };
+        let mut replace = Remedy::new(Step::Apply(Permits::accepting(vec![loss])));
+        if lost.has_bundle {
+            replace = replace.after(format!("move {} aside", lost.dir));
+        }
+        Remedy::new(Step::APPLY)
+            .after(format!("put a copy of {} back", lost.key))
+            .or_remedy("for a new CA", replace)
+    }
 }
 
 /// The signing host accepts only a host with valid certificates.
-fn cannot_renew(observation: &Observation) -> bool {
+fn why_renewal_fails(observation: &Observation) -> Option<&'static str> {
     let is_rejected = |file: &Certificate| {
         let is_valid = file
             .validity
@@ -279,7 +271,15 @@ fn cannot_renew(observation: &Observation) -> bool {
             .is_ok_and(|validity| observation.is_valid_now(*validity));
         file.renewal == Renewal::Signer && file.role == "peer" && !is_valid
     };
-    observation.lost_ca.is_some()
-        || matches!(observation.extended.signer, Some(Err(_)))
-        || observation.certificates.iter().any(is_rejected)
+    if observation.lost_ca.is_some() {
+        Some("the CA's key is missing")
+    } else if matches!(observation.extended.signer, Some(Err(_))) {
+        Some("the signing host would not sign")
+    } else {
+        observation
+            .certificates
+            .iter()
+            .any(is_rejected)
+            .then_some("the signing host accepts only a valid certificate")
+    }
 }

@@ -116,7 +116,7 @@ impl Gap {
     fn reason(&self) -> &str {
         match self {
             Gap::Error(why) | Gap::OtherRelease(why) | Gap::ChangedSinceStart(why) => why,
-            Gap::NoClientRecord => "it has no record of a finished deployment",
+            Gap::NoClientRecord => "its last deployment is unfinished, or was not recorded",
             Gap::NoSystemd => "systemd does not run there",
             Gap::NoBackupHere => "it has no backup yet, and does not see those of the other hosts",
         }
@@ -252,7 +252,7 @@ impl Situation {
         let (detail, remedy) = match compare_access(&access.state, &wanted_access, &access.connecting) {
             Ok((changes, losses)) => {
                 let detail = format!("the first missing step is to {}", changes.first()?);
-                let permits = Permits::consenting(losses.iter().map(|loss| loss.consent.clone()));
+                let permits = Permits::accepting(losses.clone());
                 let step = file.map(|file| match file {
                     Some(file) => Step::Deploy(file.to_owned(), permits),
                     None => Step::Apply(permits),

@@ -1,16 +1,16 @@
 //! The findings about the units, the configuration and the backups of a host whose member serves.
 
-use std::path::Path;
+use std::collections::BTreeMap;
 
-use provision_base::text::pluralize;
+use provision_base::text::{list_words, pluralize};
 
 use super::start::unmask;
 use crate::backup::is_lack_of_space;
 use crate::desired::{ARCHIVE_UNIT, BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER, REPAIR_TIMER};
-use crate::diagnosis::observation::{Backups, Cure, Drift, Unit};
+use crate::diagnosis::observation::{Backups, Cure, Drift, OpenChoice, Unit};
 use crate::diagnosis::{BackupAge, Finding, Look, Member, Observation, Permits, Remedy, State, Step};
 use crate::exit_code::Exit;
-use crate::paths::{SERVER_UNIT, UNIT_DIR};
+use crate::paths::SERVER_UNIT;
 use crate::setup::warning::WarningTopic;
 
 impl Unit {
@@ -30,9 +30,22 @@ impl Unit {
     }
 }
 
+impl Observation {
+    /// Includes the services of the timers.
+    pub(in crate::diagnosis) fn masked_units(&self) -> Vec<String> {
+        let own = self
+            .units()
+            .filter(|unit| unit.state.is_masked)
+            .map(|unit| &unit.state.name);
+        own.chain(self.units().flat_map(|unit| &unit.masked_job))
+            .cloned()
+            .collect()
+    }
+}
+
 impl Drift {
     /// A reload refuses every change that costs something. Any other needs a look at the plan.
-    pub(super) fn remedy(&self) -> Remedy {
+    pub(in crate::diagnosis) fn remedy(&self) -> Remedy {
         let remedy = match self.cure() {
             Some(cure) => cure,
             None if self.is_reloadable => {
@@ -66,6 +79,13 @@ impl Drift {
                 pluralize(conflicts, "file")
             )),
         }
+    }
+}
+
+impl OpenChoice {
+    pub(in crate::diagnosis) fn remedy(&self) -> Remedy {
+        let apply = Remedy::new(Step::APPLY).after_edit("choose in provision.toml");
+        self.choices.iter().fold(apply, Remedy::hint)
     }
 }
 
@@ -115,38 +135,37 @@ impl HostRules<'_> {
             );
         }
 
+        let masked = self.observation.masked_units();
+        if !masked.is_empty() {
+            let cause = format!("{} masked", are(&masked));
+            self.add(
+                State::Degraded,
+                &cause,
+                "",
+                "systemd refuses every start",
+                unmask(masked),
+            );
+        }
+
+        // One command corrects all units that are in the same wrong state.
+        let restore_files = self.restore_files();
+        let mut groups: BTreeMap<UnitProblem<'_>, Vec<&Unit>> = BTreeMap::new();
+        for unit in self
+            .observation
+            .units()
+            .filter(|unit| !unit.is_as_wanted() && !unit.state.is_masked)
+        {
+            groups.entry(UnitProblem::of(unit)).or_default().push(unit);
+        }
+        for (problem, units) in groups {
+            let (cause, remedy) = problem.cause_and_remedy(units.iter().map(|unit| unit.state.name.clone()).collect());
+            let detail = units.iter().find_map(|unit| unit.problem()).unwrap_or_default();
+            let remedy = restore_files.clone().unwrap_or(remedy);
+            self.add(State::Degraded, &cause, detail, &effect_of_units(&units), remedy);
+        }
+
         for unit in self.observation.units() {
             let name = unit.state.name.as_str();
-            let restore_files = self.remedy_for_unit_files(name);
-            let masked = unit
-                .state
-                .is_masked
-                .then_some(&unit.state.name)
-                .into_iter()
-                .chain(&unit.masked_job);
-            let masked = Vec::from_iter(masked.cloned());
-            if let Some(first) = masked.first() {
-                let cause = format!("{first} is masked");
-                self.add(State::Degraded, &cause, "", "systemd cannot start it", unmask(masked));
-                continue;
-            }
-            if !unit.is_as_wanted() {
-                let (problem, remedy) = unit_problem(unit);
-                let remedy = restore_files.clone().unwrap_or(remedy);
-                let effect = match name {
-                    _ if !unit.is_wanted => "it runs against the configuration",
-                    SERVER_UNIT => "the member may not return after a reboot",
-                    ARCHIVE_UNIT => "that host archives no changes",
-                    _ => "its job does not run",
-                };
-                self.add(
-                    State::Degraded,
-                    &format!("{name} {problem}"),
-                    unit.problem().unwrap_or_default(),
-                    effect,
-                    remedy,
-                );
-            }
 
             // These three record their results, which also outlast a reboot.
             let has_own_rule = [BACKUP_TIMER, DRILL_TIMER, REPAIR_TIMER].contains(&name);
@@ -160,18 +179,10 @@ impl HostRules<'_> {
                     &format!("{job} has failed"),
                     failure,
                     "its work is not done",
-                    restore_files.unwrap_or_else(|| retry(&job)),
+                    restore_files.clone().unwrap_or_else(|| retry(&job)),
                 );
             }
         }
-    }
-
-    /// `systemctl` cannot start a unit whose file is missing or damaged, nor a timer without its service.
-    fn remedy_for_unit_files(&self, unit: &str) -> Option<Remedy> {
-        let drift = self.observation.drift()?;
-        let is_of_unit = |path: &&Path| path.starts_with(UNIT_DIR) && path.file_stem() == Path::new(unit).file_stem();
-        let has_other_file = drift.paths.iter().map(Path::new).any(|path| is_of_unit(&path));
-        self.restore_files().or_else(|| has_other_file.then(|| drift.remedy()))
     }
 
     /// A job may fail for any file that differs, so those are restored before it is tried again.
@@ -251,13 +262,11 @@ impl HostRules<'_> {
         {
             let remedy = drift.remedy();
             if let Some(choice) = &drift.open_choice {
-                let apply = Remedy::new(Step::APPLY).after_edit("choose in provision.toml");
-                let remedy = choice.choices.iter().fold(apply, Remedy::hint);
                 let (cause, effect) = (
                     "the settings do not say whom the store lets in",
                     "no change can be applied",
                 );
-                self.add(State::ChangesPending, cause, &choice.cause, effect, remedy);
+                self.add(State::ChangesPending, cause, &choice.cause, effect, choice.remedy());
             } else if drift.has_edits {
                 self.add(
                     State::ChangesPending,
@@ -455,22 +464,76 @@ impl HostRules<'_> {
     }
 }
 
-fn unit_problem(unit: &Unit) -> (&'static str, Remedy) {
-    let name = &unit.state.name;
-    if !unit.is_wanted {
-        ("is on", Remedy::new(Step::disable_unit(name)))
-    } else if unit.state.failure.is_some() {
-        ("has failed", retry(name))
-    } else if !unit.state.is_enabled {
-        ("is disabled", Remedy::new(Step::EnableUnits(vec![name.clone()])))
-    } else if !unit.state.is_active {
-        ("is stopped", Remedy::new(Step::start_unit(name)))
-    } else {
-        (
-            "has ended",
-            Remedy::new(Step::Reload).after_edit("give it another on_calendar"),
-        )
+/// How a unit differs from what is wanted. A variant with a name has a cause of its own.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum UnitProblem<'a> {
+    Failed(&'a str),
+    Disabled,
+    Stopped,
+    Ended(&'a str),
+    Unwanted,
+}
+
+impl UnitProblem<'_> {
+    fn of(unit: &Unit) -> UnitProblem<'_> {
+        let state = &unit.state;
+        if !unit.is_wanted {
+            UnitProblem::Unwanted
+        } else if state.failure.is_some() {
+            UnitProblem::Failed(&state.name)
+        } else if !state.is_enabled {
+            UnitProblem::Disabled
+        } else if !state.is_active {
+            UnitProblem::Stopped
+        } else {
+            UnitProblem::Ended(&state.name)
+        }
     }
+
+    fn cause_and_remedy(self, names: Vec<String>) -> (String, Remedy) {
+        let subject = are(&names);
+        match self {
+            UnitProblem::Failed(name) => (format!("{name} has failed"), retry(name)),
+            UnitProblem::Disabled => (format!("{subject} disabled"), Remedy::new(Step::EnableUnits(names))),
+            UnitProblem::Stopped => (format!("{subject} stopped"), Remedy::new(Step::StartUnits(names))),
+            UnitProblem::Ended(name) => (
+                format!("{name} has ended"),
+                Remedy::new(Step::Reload).after_edit("give it another on_calendar"),
+            ),
+            UnitProblem::Unwanted => (format!("{subject} on"), Remedy::new(Step::DisableUnits(names))),
+        }
+    }
+}
+
+/// Such as "a is", or "a and b are".
+fn are(names: &[String]) -> String {
+    format!("{} {}", list_words(names), if names.len() == 1 { "is" } else { "are" })
+}
+
+/// The units must all be wanted, or all be unwanted.
+fn effect_of_units(units: &[&Unit]) -> String {
+    if !units[0].is_wanted {
+        let subject = if units.len() == 1 { "it runs" } else { "they run" };
+        return format!("{subject} against the configuration");
+    }
+
+    let has = |name| units.iter().any(|unit| unit.state.name == name);
+    let (has_server, has_archiver) = (has(SERVER_UNIT), has(ARCHIVE_UNIT));
+    let jobs = match (
+        units.len(),
+        units.len() - usize::from(has_server) - usize::from(has_archiver),
+    ) {
+        (_, 0) => None,
+        (1, _) => Some("its job does not run"),
+        (_, 1) => Some("a job does not run"),
+        _ => Some("scheduled jobs do not run"),
+    };
+    let effects = [
+        has_server.then_some("the member may not return after a reboot"),
+        has_archiver.then_some("that host archives no changes"),
+        jobs,
+    ];
+    list_words(&Vec::from_iter(effects.into_iter().flatten()))
 }
 
 fn retry(unit: &str) -> Remedy {

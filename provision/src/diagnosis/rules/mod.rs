@@ -23,7 +23,8 @@ mod store;
 use provision_base::text::pluralize;
 
 pub(super) use self::claims::CRASH_WINDOW;
-use super::{Condition, Diagnosis, Finding, Look, Member, Remedy, Situation, State, Step};
+pub(super) use self::start::unmask;
+use super::{Advice, Condition, Diagnosis, Finding, Look, Member, Remedy, Situation, State, Step};
 use crate::command::ShellCommand;
 use crate::config::quorum;
 
@@ -53,18 +54,11 @@ impl Situation {
         found
     }
 
-    /// Orders the findings, and merges those that say the same about several hosts.
+    /// Orders the findings, consults the plans of their remedies, and merges those that say the same about several hosts.
     fn summarize(&self, mut found: Vec<Finding>) -> Diagnosis {
-        self.require_lost_ca_key(&mut found);
         found.sort_by_key(|finding| finding.state);
-        let mut findings: Vec<Finding> = Vec::new();
-        for mut finding in found {
-            if let Some(file) = self.cluster_file() {
-                finding.remedy = finding.remedy.for_cluster_file(file);
-            }
-            if self.file.is_none() && finding.remedy.run_on == [self.members[0].name.as_str()] {
-                finding.remedy.run_on.clear();
-            }
+        let mut findings: Vec<Finding<Advice>> = Vec::new();
+        for finding in found.into_iter().map(|finding| finding.advised(self)) {
             if !findings.iter_mut().any(|earlier| earlier.merge(&finding)) {
                 findings.push(finding);
             }
@@ -163,7 +157,7 @@ impl Situation {
     }
 
     /// The remedy if only a person can help.
-    fn check_again_after(&self, action: impl Into<String>) -> Remedy {
+    pub(super) fn check_again_after(&self, action: impl Into<String>) -> Remedy {
         Remedy::look(Look::Status(self.file.clone())).after(action)
     }
 

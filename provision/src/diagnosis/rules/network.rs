@@ -94,8 +94,30 @@ impl Situation {
             _ => return None,
         };
         let cause = format!("{} does not have the address {address} of its peer URL", member.name);
+        let disable = Remedy::new(Step::disable_unit("holdfast")).on(&[member]);
+
+        // Some host has the address, but no server runs there that would tell which one it is.
+        if error.reason == Reason::Refused {
+            let name = &member.name;
+            let give_back = self.check_again_after(format!("give {name} that address again"));
+            let explanations = [
+                (
+                    format!("{name} is a clone of the host with the address {address}"),
+                    disable,
+                ),
+                (format!("another host has taken that address from {name}"), give_back),
+            ];
+            let remedy = self.check_again_after(format!("find out which host has the address {address}"));
+            let remedy = if self.members.len() > 1 {
+                self.or_new_address(remedy)
+            } else {
+                remedy
+            };
+            let finding = Finding::either(&[member], state, explanations, &effect, remedy);
+            return Some(finding.detail("it is that of the member's peer URL, and refuses connections"));
+        }
+
         let remedy = if is_taken {
-            let disable = Remedy::new(Step::disable_unit("holdfast")).on(&[member]);
             disable.after("make sure that this is a clone of the host that responds at that address")
         } else {
             let remedy = self.check_again_after(format!("give {} that address again", member.name));

@@ -22,10 +22,10 @@ const ACCESS_DIRECTIVES: [&str; 5] = [
 ];
 
 /// A certain reason why the next start fails.
-pub(super) struct StartObstacle {
-    pub(super) cause: String,
+pub(in crate::diagnosis) struct StartObstacle {
+    pub(in crate::diagnosis) cause: String,
     pub(super) detail: String,
-    pub(super) remedy: Remedy,
+    pub(in crate::diagnosis) remedy: Remedy,
 }
 
 impl StartObstacle {
@@ -44,7 +44,7 @@ impl StartObstacle {
 
 impl Situation {
     /// `None` if nothing is known. Of a server that runs, only the mask is judged here.
-    pub(super) fn start_obstacle(&self, member: &Member) -> Option<StartObstacle> {
+    pub(in crate::diagnosis) fn start_obstacle(&self, member: &Member) -> Option<StartObstacle> {
         let observation = member.observation.as_ref()?;
         let (server, obstacles) = (observation.server()?, &observation.obstacles);
         let start = Remedy::new(self.start_server());
@@ -86,7 +86,7 @@ impl Situation {
     }
 
     /// Why a serving member would not return after a restart.
-    pub(super) fn cannot_start(&self, member: &Member, observation: &Observation) -> Option<Finding> {
+    pub(in crate::diagnosis) fn cannot_start(&self, member: &Member, observation: &Observation) -> Option<Finding> {
         let denied_files = || {
             let denied = observation.extended.evidence.as_ref()?.denied.as_ref()?;
             let (paths, remedy) = access_remedy(observation, denied.as_ref().ok()?)?;
@@ -100,7 +100,7 @@ impl Situation {
 }
 
 /// The mask has replaced the unit's file, so the advice that follows writes that again.
-pub(super) fn unmask(units: Vec<String>) -> Remedy {
+pub(in crate::diagnosis) fn unmask(units: Vec<String>) -> Remedy {
     Remedy::new(Step::UnmaskUnits(units))
         .hint("then run provision status again, for the command that restores the unit")
 }

@@ -70,25 +70,14 @@ impl FillingPrefix {
 
 impl Situation {
     pub(super) fn refused_writes(&self) -> Vec<Finding> {
-        let mut findings = Vec::new();
-        for member in &self.members {
-            let own = member.observation.as_ref().map(|observation| &observation.refusals);
-            let refusals = own.or(self.response_of(member).map(|response| &response.conditions.refusals));
-            for refusal in refusals.into_iter().flatten() {
-                let (effect, remedy) = (
-                    "clients get \"database space exceeded\"",
-                    self.way_to_free_space(refusal),
-                );
-                findings.push(Finding::on(
-                    &member.name,
-                    State::WritesRefused,
-                    &refusal.to_string(),
-                    effect,
-                    remedy,
-                ));
-            }
-        }
-        findings
+        let finding = |(member, refusal): (&Member, &WriteRefusal)| {
+            let (effect, remedy) = (
+                "clients get \"database space exceeded\"",
+                self.way_to_free_space(refusal),
+            );
+            Finding::on(&member.name, State::WritesRefused, &refusal.to_string(), effect, remedy)
+        };
+        self.refusals().map(finding).collect()
     }
 
     fn way_to_free_space(&self, refusal: &WriteRefusal) -> Remedy {
@@ -110,13 +99,31 @@ impl Situation {
             WriteRefusal::Guard { prefix: refused } if !refused.is_empty() => prefix == refused,
             _ => !prefix.is_empty(),
         };
-        let mut filling = self.responses().flat_map(|(_, response)| &response.conditions.filling);
-        if let Some(keys) =
-            filling.find(|filling| filling.is_refused && !filling.is_history && is_concerned(&filling.prefix))
+        let filling = || {
+            let all = self.responses().flat_map(|(_, response)| &response.conditions.filling);
+            all.filter(|filling| is_concerned(&filling.prefix))
+        };
+        let delete = filling()
+            .find(|filling| filling.is_refused && !filling.is_history)
+            .map(|keys| format!("delete keys below {}, or raise storage.quota", keys.prefix));
+
+        // While the client runs, the refusal returns, and each recovery costs the history again. A refused client cannot
+        // be told from one that has stopped.
+        let mut stop = None;
+        if let Some(FillingPrefix { prefix, .. }) =
+            filling().find(|filling| filling.is_history && filling.bytes_per_hour > 0)
         {
-            recover_space =
-                recover_space.after_edit(format!("delete keys below {}, or raise storage.quota", keys.prefix));
+            stop = Some(format!(
+                "stop the client that rewrites keys below {prefix}, if it still runs"
+            ));
+            recover_space = recover_space.or("to see which client that is", Step::Look(key_usage(prefix)));
         }
+        recover_space = match (stop, delete) {
+            (Some(stop), Some(delete)) => recover_space.after_edit(format!("{stop}, and {delete}")),
+            (Some(stop), None) => recover_space.after(stop),
+            (None, Some(delete)) => recover_space.after_edit(delete),
+            (None, None) => recover_space,
+        };
 
         // A full store grants no lock, so only the leader's host may act.
         match self.responses().find(|(_, response)| response.status.is_leader()) {
@@ -197,15 +204,31 @@ impl Situation {
             return Some(Finding::about(&serving, State::Cloned, &cause, effect, remedy).detail(ahead));
         }
 
-        let event = if ahead.is_successor {
-            "is that of a former cluster, which has returned after a recovery"
-        } else if ahead.origin == ahead.serving {
-            "was rolled back, unless this or another machine is a clone"
+        let data = format!("the data on {}", list_words(&serving));
+        let recover = || Remedy::new(self.recovery());
+        let remedy = recover().note("to choose which data continues");
+        if !ahead.is_successor && ahead.origin == ahead.serving {
+            let explanations = [
+                (
+                    format!("{data} was rolled back"),
+                    recover().note("to bring back the acknowledged writes that are missing"),
+                ),
+                (
+                    "a clone shares these backups".to_owned(),
+                    recover()
+                        .after("stop the clone")
+                        .note("to keep the data of the original"),
+                ),
+            ];
+            let effect = "there are two histories";
+            return Some(Finding::either(&serving, State::RolledBack, explanations, effect, remedy).detail(ahead));
+        }
+
+        let cause = if ahead.is_successor {
+            format!("{data} is that of a former cluster, which has returned after a recovery")
         } else {
-            "has started empty"
+            format!("{data} has started empty")
         };
-        let cause = format!("the data on {} {event}", list_words(&serving));
-        let remedy = Remedy::new(self.recovery()).note("to choose which data continues");
         Some(
             Finding::about(
                 &serving,
@@ -368,18 +391,18 @@ fn member_conditions(member: &Member, response: &Response, recover: Step) -> Vec
         );
     }
 
-    let show_usage = |prefix: &str| {
-        let is_directory = !prefix.is_empty() && !prefix.ends_with('*');
-        Remedy::look(Look::KeyUsage(is_directory.then(|| prefix.to_owned()))).note("to find the keys to delete")
-    };
+    let show_usage = |prefix: &str| Remedy::look(key_usage(prefix)).note("to find the keys to delete");
     for filling in conditions.filling.iter().filter(|filling| !filling.is_refused) {
         let (subject, writes) = filling.subject_and_writes();
         let (cause, effect) = (
             format!("{subject} fills the store"),
             format!("{writes} will be refused"),
         );
-        findings
-            .push(finding(State::StoreFilling, &cause, &effect, show_usage(&filling.prefix)).detail(filling.usage()));
+        let mut remedy = show_usage(&filling.prefix);
+        if filling.is_history {
+            remedy = remedy.note("to find the client that rewrites those keys");
+        }
+        findings.push(finding(State::StoreFilling, &cause, &effect, remedy).detail(filling.usage()));
     }
     for budget in conditions.budgets.iter().filter(|budget| budget.is_nearly_full()) {
         if !conditions.refusals.contains(&WriteRefusal::Budget {
@@ -392,6 +415,11 @@ fn member_conditions(member: &Member, response: &Response, recover: Step) -> Vec
         }
     }
     findings
+}
+
+fn key_usage(prefix: &str) -> Look {
+    let is_directory = !prefix.is_empty() && !prefix.ends_with('*');
+    Look::KeyUsage(is_directory.then(|| prefix.to_owned()))
 }
 
 fn size(bytes: u64) -> String {

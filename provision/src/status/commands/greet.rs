@@ -8,7 +8,7 @@ use clap::Args;
 
 use crate::command::CommandError;
 use crate::config::{ByteSize, Cluster};
-use crate::diagnosis::{Finding, Observation, Observer, Scope};
+use crate::diagnosis::{Advice, Finding, Observation, Observer, Scope};
 use crate::exit_code::Exit;
 use crate::host::unit_state;
 use crate::invocation::arguments::GlobalArguments;
@@ -134,15 +134,9 @@ fn greeting(state: impl Into<String>, hints: &'static [Hint]) -> Greeting {
 pub(in crate::status) fn diagnosed(status: &HostStatus) -> Greeting {
     if let Some(failure) = status.diagnosis.failure() {
         let mut greeting = greeting(format!("{}.", failure.short_cause()), &[STATUS, LOG]);
-        let command = failure.remedy.command().to_string();
+        let (command, purpose) = next_step(&failure.remedy, "the next step".to_owned());
         greeting.hints.retain(|(other, _)| *other != command);
-        greeting.hints.insert(
-            0,
-            (
-                command,
-                failure.remedy.when().unwrap_or_else(|| "the next step".to_owned()),
-            ),
-        );
+        greeting.hints.insert(0, (command, purpose));
         return greeting;
     }
 
@@ -162,9 +156,18 @@ pub(in crate::status) fn diagnosed(status: &HostStatus) -> Greeting {
     greeting.hints.extend(
         warnings
             .iter()
-            .map(|warning| (warning.remedy.command().to_string(), warning.short_cause())),
+            .map(|warning| (next_step(&warning.remedy, String::new()).0, warning.short_cause())),
     );
     greeting
+}
+
+/// A command and its purpose. One with a loss is left to `status`, which has the space to name that.
+fn next_step(advice: &Advice, purpose: String) -> (String, String) {
+    if advice.losses.is_empty() {
+        (advice.command().to_string(), advice.when().unwrap_or(purpose))
+    } else {
+        ("provision status".to_owned(), purpose)
+    }
 }
 
 fn without_configuration(error: &CommandError, is_first_boot: bool) -> Greeting {

@@ -9,7 +9,7 @@ use crate::client::Alarm;
 use crate::command::CommandError;
 use crate::config::Spec;
 use crate::diagnosis::observation::{Conditions, MonitoredFile, Observed};
-use crate::diagnosis::{Finding, Observation};
+use crate::diagnosis::{Advice, Finding, Observation};
 use crate::exit_code::Exit;
 use crate::host::disk::backup_place::is_archived;
 use crate::host::maintenance;
@@ -32,7 +32,7 @@ pub(crate) struct MetricSources<'a> {
 #[derive(Debug)]
 pub(crate) struct ObservedState {
     pub(crate) observation: Observation,
-    pub(crate) findings: Vec<Finding>,
+    pub(crate) findings: Vec<Finding<Advice>>,
     pub(crate) clock: ClockSync,
     /// How many seconds the clock is ahead, if known.
     pub(crate) clock_offset: Option<f64>,
@@ -110,9 +110,9 @@ pub(crate) fn collect(sources: &MetricSources<'_>, observed: &ObservedState) -> 
     }
 }
 
-fn findings(findings: &[Finding], page: &mut MetricsPage) {
+fn findings(findings: &[Finding<Advice>], page: &mut MetricsPage) {
     // Node exporter rejects a file in which two samples have the same labels.
-    let labels_of = |finding: &Finding| {
+    let labels_of = |finding: &Finding<Advice>| {
         let severity = if finding.exit == Exit::Unhealthy {
             "critical"
         } else {
@@ -121,10 +121,10 @@ fn findings(findings: &[Finding], page: &mut MetricsPage) {
 
         // An alert shows the command alone, so one that needs an explanation is left to `status`.
         let remedy = &finding.remedy;
-        let command = if remedy.when().is_some() {
-            "provision status".to_owned()
-        } else {
+        let command = if remedy.is_plain() {
             remedy.command().to_string()
+        } else {
+            "provision status".to_owned()
         };
         (finding.state.name(), severity, finding.hosts.join(","), command)
     };

@@ -33,17 +33,26 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Revisions kept by the first compaction if the configuration does not give a number.
 const REVISIONS_KEPT: i64 = 1000;
 
-pub(crate) fn run(mut job: ClusterDefrag<'_>, view: ClusterView) -> Result<Exit, CommandError> {
-    // Holdfast reclaims space without a pause, so a majority is enough. The others get the compaction from the log.
+/// The members that take part. Holdfast reclaims space without a pause, so a majority is enough if it `recovers_in_place`.
+/// The others get the compaction from the log.
+pub(crate) fn members_for_recovery(
+    view: &ClusterView,
+    recovers_in_place: impl Fn(&ClusterView) -> bool,
+) -> ClusterView {
     let serving = view.serving();
     let mut present = view.clone();
     present
         .members
         .retain(|member| serving.contains(&member.listed.id) && !member.listed.is_learner);
-    if present.members.len() < quorum(view.voters()) || !job.recovers_in_place(&present) {
-        return recover(&job, &view);
+    if present.members.len() >= quorum(view.voters()) && recovers_in_place(&present) {
+        present
+    } else {
+        view.clone()
     }
+}
 
+pub(crate) fn run(mut job: ClusterDefrag<'_>, view: ClusterView) -> Result<Exit, CommandError> {
+    let present = members_for_recovery(&view, |present| job.recovers_in_place(present));
     for member in view
         .members
         .into_iter()

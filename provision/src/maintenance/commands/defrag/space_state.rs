@@ -79,9 +79,7 @@ impl SpaceState {
 
     /// Whether NOSPACE or the guard refuses writes.
     pub(super) fn is_store_full(&self) -> bool {
-        self.refusals
-            .iter()
-            .any(|refusal| !matches!(refusal, WriteRefusal::Budget { .. }))
+        self.refusals.iter().any(WriteRefusal::is_of_store)
     }
 
     /// Measures the keys below `prefix`, if possible at a member that need not send them for that.
