@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::finding::{Finding, Verdict};
+use super::finding::{Finding, Verdict, describe_result};
 use crate::config::{CheckId, Profile};
 use crate::host::{HostError, Ownership, file_error, replace_file};
 use crate::output::{BRIEF_DETAIL_WIDTH, Output, StepStatus, wrap_text};
@@ -20,6 +20,10 @@ const BRIEF_WARNING_LINES: usize = 12;
 
 /// Prints the findings in the order of the checks.
 pub(crate) fn print(findings: &[Finding], profile: Profile, output: &Output) {
+    let failed = findings.iter().filter(|finding| finding.verdict == Verdict::Fail);
+    let describe = |finding: &Finding| describe_result(finding.id.name(), &finding.value);
+    output.set_causes(failed.map(describe).collect());
+
     let has_failed = super::preflight::has_failed(findings);
     if output.is_brief() && !has_failed {
         return print_brief(findings, output);

@@ -38,7 +38,7 @@ use crate::host::records::deployed;
 use crate::invocation::arguments::{ClusterCall, GlobalArguments, WithCluster};
 use crate::maintenance::commands::{defrag, lock, restart, update_os, upgrade};
 use crate::membership::commands::{join, remove, repair};
-use crate::output::{Output, print_clap_error};
+use crate::output::{Output, log_panics_as_errors, print_clap_error};
 use crate::pki::commands as pki;
 use crate::pki::commands::token;
 use crate::recovery::commands::{recover, restore};
@@ -189,6 +189,7 @@ fn explain_cluster_flag(error: clap::Error, arguments: &[OsString]) -> clap::Err
 
 /// Runs the command in `arguments`; the first argument is the program's name.
 pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
+    log_panics_as_errors();
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let parsed = definition()
         .try_get_matches_from(&arguments)
@@ -213,6 +214,9 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         }
     };
     let exit = output.final_exit(exit);
+    if invocation.is_failure(exit) {
+        output.end_in_journal(explain::exits::meaning(exit));
+    }
     match line.command {
         Command::Reload(_) => reload::exit_for_caller(exit),
         _ => exit,

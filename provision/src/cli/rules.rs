@@ -152,6 +152,15 @@ impl<'a> Invocation<'a> {
         }
     }
 
+    /// The units count a deferral as success, and pending changes are the regular result of a plan.
+    pub(super) fn is_failure(&self, exit: Exit) -> bool {
+        match exit {
+            Exit::Done | Exit::Deferred => false,
+            Exit::ChangesPending => self.may_change(),
+            _ => true,
+        }
+    }
+
     /// The exit code of the process, if the command has ended with `exit`.
     pub(super) fn exit(&self, exit: Exit, output: &Output) -> Exit {
         let reports_pending = self.properties.plan == Some(PlanExit::Pending) && self.arguments.get_flag("plan");

@@ -36,7 +36,7 @@ use std::ffi::OsString;
 use std::ops::ControlFlow;
 use std::process::ExitCode;
 
-use holdfast_server::console::{exit_code, print, print_error};
+use holdfast_server::console::{exit_code, print, print_fatal};
 use holdfast_server::serve::Signals;
 use state_machine::StateMachineSettings;
 
@@ -97,7 +97,7 @@ pub fn run_tool(arguments: Vec<OsString>) -> ControlFlow<ExitCode, Vec<OsString>
         Err(ToolExit::Output(error)) => exit_code(Err(error)),
         Err(ToolExit::Command(code)) => ExitCode::from(code),
         Err(ToolExit::Failed(failure)) => {
-            print_error(&format!("{name}: {failure}"));
+            print_fatal(&format!("{name}: {failure}"));
             ExitCode::from(failure.exit_code())
         }
     })

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use holdfast_server::config::{ConfigError, ConfigSource, Invocation, set_holdfast_version};
-use holdfast_server::console::{print, print_error};
+use holdfast_server::console::{print, print_fatal};
 use holdfast_server::serve::{self, Signals};
 
 /// mimalloc replaces glibc's allocator, which stalls for up to 0.2 s after a compaction frees a large part of the key
@@ -38,7 +38,9 @@ fn main() -> ExitCode {
         Ok(Ok(code)) => code,
         // The panic message has already been printed.
         Ok(Err(_)) => {
-            serve::report_failure("the main thread has panicked; the log shows where");
+            let cause = "the main thread has panicked; the log shows where";
+            print_fatal(&format!("holdfast: {cause}"));
+            serve::report_failure(cause);
             ExitCode::from(101)
         }
         Err(error) => cannot_start_thread(&error),
@@ -46,7 +48,7 @@ fn main() -> ExitCode {
 }
 
 fn cannot_start_thread(error: &std::io::Error) -> ExitCode {
-    print_error(&format!("holdfast: cannot start a thread: {error}"));
+    print_fatal(&format!("holdfast: cannot start a thread: {error}"));
     serve::report_failure(&format!("cannot start a thread: {error}"));
     ExitCode::FAILURE
 }
@@ -71,7 +73,7 @@ fn run() -> ExitCode {
         Ok((Invocation::Help(flags), _)) => print(&format!("{}\n{flags}\n", holdfast::usage())),
         Ok((Invocation::Print(text), _)) => print(&format!("{text}\n")),
         Err(refusal) => {
-            print_error(&format!("holdfast: {refusal}"));
+            print_fatal(&format!("holdfast: {refusal}"));
             serve::report_failure(&refusal.to_string());
             ExitCode::from(ConfigError::EXIT_CODE)
         }

@@ -27,13 +27,14 @@ use self::listeners::{Listeners, listen_and_publish, listen_to_peers};
 use self::reload::Reloader;
 pub use self::signals::Signals;
 pub use self::unit_status::report_failure;
-use crate::config::{Config, ConfigSource, Notice};
+use crate::config::{Config, ConfigSource, LogOutput, Notice};
 use crate::handle::local_member::LocalMember;
 use crate::http::ConnectionBudget;
 use crate::node::Node;
 use crate::startup::data_dir::data_paths;
 use crate::startup::settings_log;
 use crate::startup::start_error::StartError;
+use crate::sys::console;
 use crate::sys::service_notify::ServiceNotify;
 use crate::tasks::{
     alarm_disarm, auto_compaction, change_times, cluster_version, corruption, last_reclaim, lease_expiry, load_samples,
@@ -167,7 +168,7 @@ pub fn run(mut config: Config, source: ConfigSource, signals: &Signals) -> ExitC
         Ok(started) => started,
         Err(error) => {
             let hint = unknown_keys.map_or_else(String::new, |keys| format!("; {keys}"));
-            crate::sys::console::print_error(&format!("holdfast: {error}{hint}"));
+            console::print_fatal(&format!("holdfast: {error}{hint}"));
             report_failure(&error.to_string());
             return ExitCode::from(crate::config::ConfigError::EXIT_CODE);
         }
@@ -185,6 +186,7 @@ pub fn run(mut config: Config, source: ConfigSource, signals: &Signals) -> ExitC
         Some(_) => {}
         None => tracing::debug!("failed to detect default host"),
     }
+    let is_journal_without_log = console::is_stderr_journal() && !config.log_outputs.contains(&LogOutput::Stderr);
     match serve_on_runtimes(config, Reloader::new(source, log_filter), signals) {
         Ok(()) => ExitCode::SUCCESS,
         Err(ServeError::Removed(removed)) => {
@@ -198,6 +200,9 @@ pub fn run(mut config: Config, source: ConfigSource, signals: &Signals) -> ExitC
         }
         Err(error) => {
             tracing::error!(error = %error.with_advice(), hint = unknown_keys, "the member has stopped");
+            if is_journal_without_log {
+                console::print_fatal(&format!("holdfast: {}", error.with_advice()));
+            }
             error.report_to_unit();
             ExitCode::from(error.exit_code())
         }

@@ -52,3 +52,20 @@ pub fn exit_code(printed: io::Result<()>) -> ExitCode {
 pub fn print_error(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }
+
+/// Prints the error with which the process ends. The journal gets it as one line of priority `err`.
+pub fn print_fatal(text: &str) {
+    if is_stderr_journal() {
+        print_error(&format!("<3>{}", Vec::from_iter(text.split_whitespace()).join(" ")));
+    } else {
+        print_error(text);
+    }
+}
+
+/// Whether standard error is connected to the journal. systemd sets `JOURNAL_STREAM` to the device and inode of the
+/// journal's socket. Child processes that write elsewhere inherit the variable, so its device and inode must match
+/// standard error's.
+pub(crate) fn is_stderr_journal() -> bool {
+    let named = std::env::var("JOURNAL_STREAM").unwrap_or_default();
+    nix::sys::stat::fstat(io::stderr()).is_ok_and(|file| named == format!("{}:{}", file.st_dev, file.st_ino))
+}

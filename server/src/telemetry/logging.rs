@@ -8,7 +8,6 @@ use std::borrow::Cow;
 use std::fmt::{self, Write as _};
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,15 +100,7 @@ type LogWriter = Box<dyn Write + Send>;
 /// Opens an output. Returns its writer, and whether the output is the journal.
 fn open(output: &LogOutput) -> Result<(LogWriter, bool), LogError> {
     match output {
-        LogOutput::Stderr => {
-            let stderr = io::stderr();
-            let journal = std::env::var("JOURNAL_STREAM").ok();
-            let identity = nix::sys::stat::fstat(stderr.as_fd())
-                .ok()
-                .map(|stat| (stat.st_dev, stat.st_ino));
-            let to_journal = is_journal(journal.as_deref(), identity);
-            Ok((Box::new(stderr), to_journal))
-        }
+        LogOutput::Stderr => Ok((Box::new(io::stderr()), crate::sys::console::is_stderr_journal())),
         LogOutput::Stdout => Ok((Box::new(io::stdout()), false)),
         LogOutput::File(path) => {
             let directory = path.parent().map_or(Ok(()), std::fs::create_dir_all);
@@ -121,19 +112,6 @@ fn open(output: &LogOutput) -> Result<(LogWriter, bool), LogError> {
                 })?;
             Ok((Box::new(file), false))
         }
-    }
-}
-
-/// Whether standard error is connected to the journal. systemd sets `JOURNAL_STREAM` to the device and inode of the
-/// journal's socket. Child processes that write elsewhere inherit the variable, so its device and inode must match
-/// standard error's.
-fn is_journal(variable: Option<&str>, stderr: Option<(u64, u64)>) -> bool {
-    let Some((device, inode)) = variable.and_then(|text| text.split_once(':')) else {
-        return false;
-    };
-    match (device.parse(), inode.parse()) {
-        (Ok(device), Ok(inode)) => stderr == Some((device, inode)),
-        _ => false,
     }
 }
 
@@ -533,15 +511,6 @@ mod tests {
         assert_eq!(lines(LogLevel::Info), "<6>i\n<4>w\n<3>e\n");
         assert_eq!(lines(LogLevel::Warn), "<4>w\n<3>e\n");
         assert_eq!(lines(LogLevel::Error), "<3>e\n");
-    }
-
-    #[test]
-    fn journal_is_detected_by_device_and_inode() {
-        assert!(is_journal(Some("8:42"), Some((8, 42))));
-        assert!(!is_journal(Some("8:42"), Some((8, 43))));
-        assert!(!is_journal(Some("8:42"), None));
-        assert!(!is_journal(Some("journal"), Some((8, 42))));
-        assert!(!is_journal(None, Some((8, 42))));
     }
 
     #[test]

@@ -8,6 +8,7 @@ pub mod config_file;
 pub mod config_layers;
 pub mod elf;
 pub mod exit_code;
+mod failure_log;
 pub mod hint;
 pub mod image_release;
 pub mod image_review;

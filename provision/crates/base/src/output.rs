@@ -6,7 +6,7 @@
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use clap::error::ErrorKind as Usage;
@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use textwrap::{Options, WordSplitter};
 
 use crate::exit_code::Exit;
+use crate::failure_log::{FailureLog, one_line};
 use crate::hint::{Hint, with_hints};
 use crate::progress::{ProgressLine, ProgressTable};
 use crate::schema::CommandResult;
@@ -70,11 +71,10 @@ impl StepStatus {
         }
     }
 
-    /// The syslog priority of the line in the journal.
+    /// The syslog priority of the line in the journal. Only the line that ends a command has the priority `err`.
     fn priority(self) -> u8 {
         match self {
-            StepStatus::Failed => 3,
-            StepStatus::Warning => 4,
+            StepStatus::Failed | StepStatus::Warning => 4,
             _ => 6,
         }
     }
@@ -115,6 +115,7 @@ pub struct Output {
     /// The first error while writing to stdout.
     write_error: Arc<OnceLock<io::Error>>,
     has_pending_steps: Arc<AtomicBool>,
+    failures: Arc<Mutex<FailureLog>>,
     /// In brief output: the lines of the warnings, which are printed last so that they stay on the screen.
     deferred_warnings: Option<Arc<Mutex<Vec<String>>>>,
     /// The events, if they are recorded instead of printed.
@@ -144,6 +145,7 @@ impl Output {
             is_on_stderr: false,
             write_error: Arc::default(),
             has_pending_steps: Arc::default(),
+            failures: Arc::default(),
             deferred_warnings: None,
             recorded: None,
         }
@@ -173,6 +175,7 @@ impl Output {
         }
         Output {
             is_on_stderr: true,
+            failures: self.failures.clone(),
             ..Output::for_stderr()
         }
     }
@@ -223,7 +226,31 @@ impl Output {
         self.has_pending_steps.load(Ordering::Relaxed)
     }
 
-    fn record_status(&self, status: StepStatus) {
+    fn failures(&self) -> MutexGuard<'_, FailureLog> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sets the causes that a report has spread over several lines, such as the failed checks.
+    pub fn set_causes(&self, causes: Vec<String>) {
+        self.failures().set_causes(causes);
+    }
+
+    /// Why the command has failed, in one line, as far as its output says so.
+    pub fn cause_of_failure(&self) -> Option<String> {
+        self.failures().cause()
+    }
+
+    /// Ends a failed command in the journal with the one line of priority `err`, unless its error was that line.
+    /// `meaning` is that of the exit code, for a command that has printed no cause.
+    pub fn end_in_journal(&self, meaning: &str) {
+        if self.stderr_is_journal && !self.failures().has_error() {
+            let cause = self.cause_of_failure();
+            print_stderr(&format!("<3>error: {}", cause.as_deref().unwrap_or(meaning)));
+        }
+    }
+
+    fn record_status(&self, status: StepStatus, detail: &str) {
+        self.failures().add_step(status, detail);
         self.has_pending_steps
             .fetch_or(status == StepStatus::Pending, Ordering::Relaxed);
     }
@@ -236,7 +263,7 @@ impl Output {
     /// Prints one step of the work: `ok  files  /etc/x (0.1 s)`. With `--json`, prints an event with the same content
     /// plus the fields of `facts`.
     pub fn step(&self, line: &StepLine<'_>) {
-        self.record_status(line.status);
+        self.record_status(line.status, line.detail);
         if self.json {
             let mut event = json!(StepEvent {
                 phase: line.phase.to_owned(),
@@ -301,7 +328,7 @@ impl Output {
                 facts,
             });
         } else {
-            self.record_status(status);
+            self.record_status(status, text);
             self.stdout(&format!("{}{phase}: {text}", self.priority(status.priority())));
         }
     }
@@ -371,29 +398,19 @@ impl Output {
 
     /// Like [`Output::error`], with a line for each hint, and with the `kind` in the event.
     pub fn error_with(&self, text: &str, hints: &[Hint], kind: Option<&str>) {
-        let prefix = if self.stderr_is_journal { "<3>" } else { "" };
-        let label = self.paint("31", "error:");
-        // `provision status` quotes the last line of a failed unit, so the journal gets no separate lines for hints.
-        let whole = with_hints(&text, hints);
-        let (lines, separate_hints) = if self.stderr_is_journal {
-            (whole.lines(), &[][..])
+        let cause = self.failures().add_error(text);
+        if self.stderr_is_journal {
+            print_stderr(&format!("<3>error: {}", one_line(&with_hints(&cause, hints))));
         } else {
-            (text.lines(), hints)
-        };
-        for (index, line) in lines.enumerate() {
-            let label = if index == 0 {
-                format!("{label} ")
-            } else {
-                "       ".to_owned()
-            };
-            print_stderr(&format!("{prefix}{label}{line}"));
-        }
-        for hint in separate_hints {
-            print_stderr(&format!("{prefix}{} {hint}", self.paint("36", "hint:")));
+            let label = self.paint("31", "error:");
+            print_stderr(&format!("{label} {}", Vec::from_iter(text.lines()).join("\n       ")));
+            for hint in hints {
+                print_stderr(&format!("{} {hint}", self.paint("36", "hint:")));
+            }
         }
 
         self.event(json!(ErrorEvent {
-            error: whole,
+            error: with_hints(&text, hints),
             cause: text.to_owned(),
             hints: hints.to_vec(),
             kind: kind.map(str::to_owned)
@@ -450,8 +467,27 @@ fn is_journal(stream: &impl AsFd) -> bool {
     nix::sys::stat::fstat(stream).is_ok_and(|file| named == format!("{}:{}", file.st_dev, file.st_ino))
 }
 
+/// Makes a panic end with a line of priority `err`, if stderr is the journal.
+pub fn log_panics_as_errors() {
+    if is_journal(&io::stderr()) {
+        let print_details = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            print_details(panic);
+            print_stderr(&format!("<3>error: {}", one_line(&panic.to_string())));
+        }));
+    }
+}
+
 /// Prints help to stdout and usage errors to stderr, as clap does. Returns the exit code.
 pub fn print_clap_error(error: &clap::Error) -> Exit {
+    if error.use_stderr() && is_journal(&io::stderr()) {
+        let text = error.to_string();
+        print_stderr(&format!(
+            "<3>{}",
+            one_line(text.split("\n\n").next().unwrap_or_default())
+        ));
+        return Exit::BadConfiguration;
+    }
     let printed = error.print();
     match error.kind() {
         Usage::DisplayHelp | Usage::DisplayVersion => match printed {

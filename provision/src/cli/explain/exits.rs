@@ -7,7 +7,7 @@ pub(super) fn name(exit: Exit) -> String {
     format!("exit.{}", exit.code())
 }
 
-pub(super) fn meaning(exit: Exit) -> &'static str {
+pub(crate) fn meaning(exit: Exit) -> &'static str {
     match exit {
         Exit::Done => "done, or there was nothing to do",
         Exit::Failed => "failed, for a reason that no other code covers",

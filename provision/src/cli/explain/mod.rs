@@ -6,7 +6,7 @@
 
 mod checks;
 pub(crate) mod command;
-mod exits;
+pub(super) mod exits;
 pub(super) mod settings;
 
 use crate::command::{CommandError, Hint, shell_command};

@@ -3,18 +3,21 @@
 use provision_base::subprocess::Subprocess;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::{
     STATE_PROPERTIES, ServerState, UNIT_PROPERTIES, describe_failure, parse_state, parse_unit, property, systemctl,
 };
 use crate::host::{HostError, Target};
 
-const FURTHER_PROPERTIES: &str =
-    "--property=SubState,LoadState,FragmentPath,FreezerState,StatusErrno,DropInPaths,NextElapseUSecRealtime";
+const FURTHER_PROPERTIES: &str = "--property=SubState,LoadState,FragmentPath,FreezerState,StatusErrno,DropInPaths,ExecMainStartTimestampMonotonic,NextElapseUSecRealtime";
 /// From this exit code on, systemd itself has failed to start the program. See systemd.exec(5).
 const SYSTEMD_EXIT_CODES: i32 = 200;
 const EXIT_EXEC: i32 = 203;
 const EXIT_NAMESPACE: i32 = 226;
+const PRIORITY_ERR: u64 = 3;
+/// How many entries are searched for the error. A failing program logs little after it.
+const FINAL_ENTRIES: &str = "30";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -62,7 +65,11 @@ fn report(name: &str, properties: &str) -> UnitReport {
     let (facts, state) = (parse_unit(properties), parse_state(properties));
     let failure = match value("LoadState") {
         load_state @ ("bad-setting" | "error") => Some(format!("systemd cannot load the unit ({load_state})")),
-        _ => failure(name, &state),
+        _ => failure(
+            name,
+            &state,
+            value("ExecMainStartTimestampMonotonic").parse().unwrap_or(0),
+        ),
     };
 
     let is_frozen = value("FreezerState") == "frozen";
@@ -87,7 +94,8 @@ fn report(name: &str, properties: &str) -> UnitReport {
     }
 }
 
-fn failure(name: &str, state: &ServerState) -> Option<String> {
+/// The last run began at `start_micros` of the monotonic clock.
+fn failure(name: &str, state: &ServerState, start_micros: u64) -> Option<String> {
     let how = describe_failure(state)?;
     if let Some(reason) = state.status_text.strip_prefix("failed: ") {
         return Some(format!("{reason}; {how}"));
@@ -103,10 +111,30 @@ fn failure(name: &str, state: &ServerState) -> Option<String> {
         };
         return Some(format!("{reason}; {how}"));
     }
-    if has_exited && let Some(line) = last_lines(name, 1).pop() {
-        return Some(format!("{how}; last log line: {line}"));
+    if has_exited && let Some(line) = final_line(&journal_entries(name), start_micros) {
+        return Some(format!("{line}; {how}"));
     }
     Some(how)
+}
+
+/// The program's last entries of this boot, one JSON object in each line. Empty without a journal.
+fn journal_entries(name: &str) -> String {
+    let child = Subprocess::new("journalctl")
+        .args(["--no-pager", "-q", "-b", "--all", "-o", "json", "-n", FINAL_ENTRIES])
+        .args(["--output-fields=MESSAGE,PRIORITY", &format!("_SYSTEMD_UNIT={name}")]);
+    child.run().map(|finished| finished.stdout_text()).unwrap_or_default()
+}
+
+/// The last error of the run that began at `start_micros`. Another program, such as the loader or a shell, gives its lines
+/// no priority, so its last line stands for the error.
+fn final_line(entries: &str, start_micros: u64) -> Option<String> {
+    let number = |entry: &Value, field: &str| entry[field].as_str()?.parse::<u64>().ok();
+    let entries = entries.lines().filter_map(|line| serde_json::from_str(line).ok());
+    let of_run = Vec::from_iter(entries.filter(|entry| number(entry, "__MONOTONIC_TIMESTAMP") >= Some(start_micros)));
+
+    let is_error = |entry: &&Value| number(entry, "PRIORITY").is_some_and(|priority| priority <= PRIORITY_ERR);
+    let text = of_run.iter().rfind(is_error).or(of_run.last())?["MESSAGE"].as_str()?;
+    Some(message(text.strip_prefix("error: ").unwrap_or(text)))
 }
 
 /// The last log lines of the program itself, without systemd's own messages about the unit. Empty without a journal.
@@ -120,7 +148,7 @@ pub(crate) fn last_lines(name: &str, count: usize) -> Vec<String> {
 
 /// Extracts the message from a JSON log line.
 fn message(line: &str) -> String {
-    let parsed = serde_json::from_str::<serde_json::Value>(line).unwrap_or_default();
+    let parsed = serde_json::from_str::<Value>(line).unwrap_or_default();
     let words: Vec<&str> = ["msg", "message", "error"]
         .map(|key| parsed[key].as_str())
         .into_iter()
@@ -136,6 +164,22 @@ fn message(line: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn final_line_is_the_error_of_the_last_run() {
+        let entries = [
+            (1, 3, "error: old"),
+            (5, 3, "error: new"),
+            (6, 6, "bye"),
+            (9, 6, "loader"),
+        ];
+        let entries = entries.map(|(time, priority, text)| {
+            format!(r#"{{"__MONOTONIC_TIMESTAMP":"{time}","PRIORITY":"{priority}","MESSAGE":"{text}"}}"#)
+        });
+        for (start, expected) in [(0, Some("new")), (5, Some("new")), (8, Some("loader")), (10, None)] {
+            assert_eq!(final_line(&entries.join("\n"), start).as_deref(), expected);
+        }
+    }
 
     #[test]
     fn message_of_a_json_line_includes_its_error() {

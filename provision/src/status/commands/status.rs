@@ -89,6 +89,7 @@ pub(crate) fn run(
     if let Some(further) = status.diagnosis.further() {
         output.line(&format!("\n{further}"));
     }
+    output.set_causes(vec![status.diagnosis.sentence()]);
     output.result(status.result());
     Ok(status.diagnosis.exit())
 }
