@@ -43,12 +43,6 @@ pub(crate) struct CheckArguments {
     new_baseline: bool,
 }
 
-impl CheckArguments {
-    pub(crate) fn fixes(&self) -> bool {
-        self.fix.is_some()
-    }
-}
-
 /// What `--fix` does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum FixAction {

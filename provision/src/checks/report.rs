@@ -31,26 +31,7 @@ pub(crate) fn print(findings: &[Finding], profile: Profile, output: &Output) {
 
     let is_shown = |finding: &&Finding| !output.is_brief() || finding.verdict == Verdict::Fail;
     for finding in findings.iter().filter(is_shown) {
-        output.event(finding.to_json());
-        let (word, colour) = match finding.verdict {
-            Verdict::Ok => ("ok", "32"),
-            Verdict::Warn => ("warn", "33"),
-            Verdict::Fail => ("FAIL", "31"),
-            Verdict::Skip => ("skip", "2"),
-            Verdict::Unknown => ("unknown", "35"),
-        };
-        let word = output.paint(colour, &format!("{word:<7}"));
-        let mark = if finding.is_required { " [required]" } else { "" };
-        output.line(&format!("{word}  {:<15}  {}{mark}", finding.id.name(), finding.value));
-        if finding.verdict != Verdict::Ok {
-            output.line(&format!("{:26}wanted: {}", "", finding.threshold));
-            if !finding.advice.is_empty() {
-                output.line(&format!("{:26}{}", "", finding.advice));
-            }
-        }
-        if let Some(recommendation) = &finding.recommendation {
-            output.line(&format!("{:26}{recommendation}", ""));
-        }
+        print_finding(finding, output);
     }
     let count = |verdict| findings.iter().filter(|finding| finding.verdict == verdict).count();
     output.line(&format!(
@@ -62,6 +43,41 @@ pub(crate) fn print(findings: &[Finding], profile: Profile, output: &Output) {
         count(Verdict::Skip),
         count(Verdict::Unknown),
     ));
+}
+
+fn print_finding(finding: &Finding, output: &Output) {
+    output.event(finding.to_json());
+    let (word, colour) = match finding.verdict {
+        Verdict::Ok => ("ok", "32"),
+        Verdict::Warn => ("warn", "33"),
+        Verdict::Fail => ("FAIL", "31"),
+        Verdict::Skip => ("skip", "2"),
+        Verdict::Unknown => ("unknown", "35"),
+    };
+    let word = output.paint(colour, &format!("{word:<7}"));
+    let mark = if finding.is_required { " [required]" } else { "" };
+    output.line(&format!("{word}  {:<15}  {}{mark}", finding.id.name(), finding.value));
+    if finding.verdict != Verdict::Ok {
+        output.line(&format!("{:26}wanted: {}", "", finding.threshold));
+        if !finding.advice.is_empty() {
+            output.line(&format!("{:26}{}", "", finding.advice));
+        }
+    }
+    if let Some(recommendation) = &finding.recommendation {
+        output.line(&format!("{:26}{recommendation}", ""));
+    }
+}
+
+/// Prints the failed check of a disk that has kept the measurements from ending.
+pub(crate) fn print_stall(cause: &str, output: &Output) {
+    let finding = Finding::new(
+        CheckId::DiskFsyncP99,
+        Verdict::Fail,
+        cause,
+        "a disk that completes writes",
+    );
+    output.set_causes(vec![format!("check {} has failed", finding.id.name())]);
+    print_finding(&finding, output);
 }
 
 /// Prints the totals, the required checks and the warnings of a host that has passed.

@@ -6,6 +6,7 @@ mod help;
 mod hint_tests;
 mod manual;
 mod read_only;
+mod record;
 #[cfg(test)]
 mod reference_tests;
 mod request;
@@ -15,6 +16,7 @@ mod rules_tests;
 #[cfg(test)]
 mod schema_tests;
 mod table;
+mod watchdog;
 
 use std::ffi::OsString;
 
@@ -28,13 +30,13 @@ use crate::appliance::commands::{grow_data, image, package, package_hook, seeds}
 use crate::appliance::first_boot;
 use crate::backup::commands as backup;
 use crate::checks::command as check;
-use crate::command::{CommandError, rerun};
+use crate::command::{CommandError, Hint, rerun, shell_command};
 use crate::deploy::commands::{
     all_hosts, create_backup, deploy, init_config, issue, render as render_cluster, rotate_ca, starter,
     status as cluster_status, teardown, update_os as update_all_hosts,
 };
 use crate::exit_code::Exit;
-use crate::host::records::deployed;
+use crate::host::records::{commands, deployed};
 use crate::invocation::arguments::{ClusterCall, GlobalArguments, WithCluster};
 use crate::maintenance::commands::{defrag, lock, restart, update_os, upgrade};
 use crate::membership::commands::{join, remove, repair};
@@ -190,7 +192,8 @@ fn explain_cluster_flag(error: clap::Error, arguments: &[OsString]) -> clap::Err
 /// Runs the command in `arguments`; the first argument is the program's name.
 pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     log_panics_as_errors();
-    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    let mut arguments: Vec<OsString> = arguments.into_iter().collect();
+    let is_worker = watchdog::enter_worker(&mut arguments);
     let parsed = definition()
         .try_get_matches_from(&arguments)
         .and_then(|matches| Ok((CommandLine::from_arg_matches(&matches)?, matches)));
@@ -202,8 +205,48 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     let invocation = Invocation::new(&matches);
     line.global.config_version = invocation.config_version();
     let output = Output::from_process(line.global.json);
-    let exit = match execute(&invocation, &line, &arguments, &output) {
-        Ok(exit) => invocation.exit(exit, &output),
+    let command = || run_parsed(&invocation, &line, &arguments, &output);
+    let Some(window) = invocation.stall_window() else {
+        return command();
+    };
+    if !is_worker {
+        watchdog::supervise(&arguments);
+        return command();
+    }
+
+    let stalled = match line.command {
+        Command::Check(_) => Exit::CheckFailed,
+        Command::Status(_) => Exit::Unhealthy,
+        _ => Exit::Failed,
+    };
+    watchdog::watch(command, window, |cause| report_stall(cause, stalled, &output), stalled)
+}
+
+fn report_stall(cause: &str, exit: Exit, output: &Output) {
+    if exit == Exit::CheckFailed {
+        crate::checks::print_stall(cause, output);
+    }
+    let hints = [
+        Hint::run(
+            "if its file system is frozen",
+            shell_command!["fsfreeze", "--unfreeze", "MOUNTPOINT"],
+        ),
+        Hint::run(
+            "otherwise check the disk and its connection",
+            shell_command!["journalctl", "-k"],
+        ),
+    ];
+    output.error_with(
+        cause,
+        &hints,
+        Some(crate::command::ErrorKind::of_exit(exit).json_name()),
+    );
+    commands::abort(cause);
+}
+
+fn run_parsed(invocation: &Invocation<'_>, line: &CommandLine, arguments: &[OsString], output: &Output) -> Exit {
+    let exit = match execute(invocation, line, arguments, output) {
+        Ok(exit) => invocation.exit(exit, output),
         Err(error) => {
             output.error_with(
                 &error.cause().to_string(),
@@ -214,8 +257,11 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         }
     };
     let exit = output.final_exit(exit);
+    let meaning = explain::exits::meaning(exit);
+    let error = (exit != Exit::Done).then(|| output.cause_of_failure().unwrap_or_else(|| meaning.to_owned()));
+    commands::end(exit, error);
     if invocation.is_failure(exit) {
-        output.end_in_journal(explain::exits::meaning(exit));
+        output.end_in_journal(meaning);
     }
     match line.command {
         Command::Reload(_) => reload::exit_for_caller(exit),
@@ -237,6 +283,7 @@ fn execute(
         return request::run(arguments, output);
     }
     rerun::remember(words);
+    record::begin(invocation);
     if let Some(file) = invocation.any_cluster_file() {
         deployed::remember(file);
     }
@@ -244,8 +291,7 @@ fn execute(
     if let Some(OnCluster::Forward(scope)) = invocation.properties.cluster
         && let Some(file) = invocation.cluster_file()
     {
-        let only_checks = matches!(&line.command, Command::Check(arguments) if !arguments.local.fixes());
-        let is_change = invocation.may_change() && !only_checks;
+        let is_change = invocation.is_change();
         return all_hosts::run_in_turn(&ClusterCall::forwarding(file, words), scope, is_change, output);
     }
 

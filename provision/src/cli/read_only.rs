@@ -146,6 +146,7 @@ mod tests {
                 name: name.to_owned(),
                 envelope: Envelope {
                     command_line: Vec::new(),
+                    operation: None,
                     settings: Settings::Applied,
                     request: Value::Null,
                 },

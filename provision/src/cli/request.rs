@@ -5,9 +5,10 @@ use std::ffi::OsString;
 use clap::Args;
 use serde_json::Value;
 
-use super::read_only;
+use super::{read_only, record};
 use crate::command::{CommandError, Hint, rerun};
 use crate::exit_code::Exit;
+use crate::host::records::commands;
 use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
 use crate::output::Output;
 use crate::remote::request::{Envelope, Failure, Handler, Outcome, Settings};
@@ -67,12 +68,19 @@ pub(super) fn serve(handler: &Handler, envelope: Envelope<Value>) -> Outcome<Val
         },
     };
 
+    if let (true, Some(operation)) = (handler.changes_host, envelope.operation) {
+        record::begin_on_host(operation);
+    }
     let recording = Output::recording();
     let result = (handler.serve)(envelope.request, &global, &recording).map_err(|error| {
         let mut failure = Failure::of(&error);
         failure.hints.retain(can_be_followed);
         failure
     });
+    match &result {
+        Ok(_) => commands::end(Exit::Done, None),
+        Err(failure) => commands::end(failure.kind.exit(), Some(failure.cause.clone())),
+    }
     Outcome {
         steps: recording.recorded(),
         result,

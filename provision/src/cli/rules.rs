@@ -1,6 +1,7 @@
 //! The rules that hold for all commands. They follow from each command's row in [`super::table`].
 
 use std::path::Path;
+use std::time::Duration;
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
@@ -10,16 +11,22 @@ use super::table::{COMMANDS, Changes, PlanExit, Properties};
 use crate::command::{CommandError, ErrorKind, Hint, locks, shell_command};
 use crate::config::load::CONFIG_BYTES_MAX;
 use crate::exit_code::Exit;
+use crate::host::records::commands::Role;
 use crate::host::systemd::is_run_by_unit;
 use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
 use crate::invocation::prepare::{IGNORED_EDITS_NOTE, ignores_edits};
 use crate::output::Output;
 
+/// How long a command that changes nothing waits for a stalled disk.
+const STALL_WINDOW_READING: Duration = Duration::from_secs(20);
+/// An abort leaves work unfinished, so this outlasts the freeze for a snapshot of the disk.
+const STALL_WINDOW_CHANGING: Duration = Duration::from_secs(60);
+
 /// A parsed command line, with the properties of its command.
 pub(super) struct Invocation<'a> {
     pub(super) properties: &'static Properties,
     /// The arguments of the innermost subcommand, including the global ones.
-    arguments: &'a ArgMatches,
+    pub(super) arguments: &'a ArgMatches,
 }
 
 impl<'a> Invocation<'a> {
@@ -124,8 +131,36 @@ impl<'a> Invocation<'a> {
         self.properties.changes != Changes::Nothing && !is_plan
     }
 
-    fn is_given(&self, flag: &str) -> bool {
-        self.arguments.value_source(flag) == Some(ValueSource::CommandLine)
+    /// Like [`Invocation::may_change`], but `check` counts only with `--fix`.
+    pub(super) fn is_change(&self) -> bool {
+        self.may_change() && (self.properties.name != "check" || self.is_given("fix"))
+    }
+
+    /// The role of the command's record, if it leaves one.
+    pub(super) fn role(&self) -> Option<Role> {
+        match self.properties.record {
+            _ if !self.is_change() => None,
+            Some(_) if self.is_given("restore") => Some(Role::Restore),
+            role => role,
+        }
+    }
+
+    /// How long the command waits for a stalled disk. `None` for a daemon, whose restarts would only add processes that
+    /// wait, and for the commands that work on no host.
+    pub(super) fn stall_window(&self) -> Option<Duration> {
+        let row = self.properties;
+        let works_on_host = row.config.is_some() || row.cluster.is_some() || row.changes == Changes::Hosts;
+        let window = if self.is_change() {
+            STALL_WINDOW_CHANGING
+        } else {
+            STALL_WINDOW_READING
+        };
+        (works_on_host && !row.is_daemon && !row.name.starts_with("image ")).then_some(window)
+    }
+
+    /// Also accepts a flag that the command does not have.
+    pub(super) fn is_given(&self, flag: &str) -> bool {
+        self.arguments.ids().any(|id| id == flag) && self.arguments.value_source(flag) == Some(ValueSource::CommandLine)
     }
 
     /// Prepares the process for the command.

@@ -1,9 +1,11 @@
 //! The properties of every command. [`super::rules`] enforces them, and the reference manual is generated from them.
 //!
-//! A new row accepts no global flag but `--json`, and takes no lock, until it says so.
+//! A new row accepts no global flag but `--json`, and takes no lock, until it says so. If it changes a host, it leaves
+//! a record there.
 
 use crate::command::locks::Lock::{self, Cluster, Deploy, Host, Maintenance};
 use crate::deploy::commands::all_hosts::Scope;
+use crate::host::records::commands::Role::{self, Recovery, Reload, Restore, Routine, Setup};
 use crate::invocation::arguments::ConfigVersion::{self, Applied, Edited};
 use crate::remote::{LONG_LIMIT, SHORT_LIMIT};
 
@@ -23,22 +25,22 @@ pub(super) const COMMANDS: &[Properties] = &[
     row("size", Nothing).reads(Applied).cluster(Own),
     row("render", CallerFiles).reads(Edited).root().cluster(Own),
     row("plan", Nothing).reads(Edited).root(),
-    row("apply", Hosts).reads(Edited).root().plan(Pending).locks(IN_TURN),
-    row("reload --resume", Hosts).reads(Applied).locks(&[Host]),
-    row("reload", Hosts).reads(Edited).locks(&[Host]),
-    row("bootstrap", Hosts).reads(Edited).plan(Pending).locks(IN_TURN),
+    row("apply", Hosts).reads(Edited).root().plan(Pending).locks(IN_TURN).recorded(Setup),
+    row("reload --resume", Hosts).reads(Applied).locks(&[Host]).unrecorded(),
+    row("reload", Hosts).reads(Edited).locks(&[Host]).recorded(Reload),
+    row("bootstrap", Hosts).reads(Edited).plan(Pending).locks(IN_TURN).recorded(Setup),
     row("check", Hosts).reads(Edited).cluster(Forward(Scope::Each)).plan(Pending).locks(&[Host]),
-    row("adopt", Hosts).reads(Edited).plan(Pending).locks(IN_TURN),
-    row("first-boot", Hosts).reads(Edited).locks(IN_TURN),
+    row("adopt", Hosts).reads(Edited).plan(Pending).locks(IN_TURN).recorded(Setup),
+    row("first-boot", Hosts).reads(Edited).locks(IN_TURN).recorded(Setup),
     row("grow-data", Hosts).reads(Applied),
-    row("retry-start", Hosts).locks(&[Host]),
+    row("retry-start", Hosts).locks(&[Host]).unrecorded(),
 
-    row("deploy", HostsAndCallerFiles).cluster(Own).plan(Pending).locks(&[Deploy]),
+    row("deploy", HostsAndCallerFiles).cluster(Own).plan(Pending).locks(&[Deploy]).recorded(Setup),
     row("teardown", Hosts).cluster(Own).plan(Pending).locks(&[Deploy]),
-    row("request", Hosts).locks(IN_TURN),
+    row("request", Hosts).locks(IN_TURN).unrecorded(),
 
-    row("join", Hosts).reads(Edited).plan(Pending).locks(IN_TURN),
-    row("replace", Hosts).reads(Edited).plan(Pending).locks(IN_TURN),
+    row("join", Hosts).reads(Edited).plan(Pending).locks(IN_TURN).recorded(Recovery),
+    row("replace", Hosts).reads(Edited).plan(Pending).locks(IN_TURN).recorded(Recovery),
     row("remove", Hosts).reads(Applied).plan(Pending).locks(&[Cluster, Maintenance]),
     row("repair", Hosts).reads(Applied).locks(IN_TURN),
 
@@ -46,12 +48,12 @@ pub(super) const COMMANDS: &[Properties] = &[
     row("members", Nothing).reads(Applied).cluster(Forward(Scope::Any(SHORT_LIMIT))),
     row("greet", Nothing).reads(Applied),
     row("report", CallerFiles).reads(Applied).cluster(Own),
-    row("metrics", Hosts).reads(Applied),
+    row("metrics", Hosts).reads(Applied).unrecorded(),
 
     row("defrag --recover-space", Hosts).reads(Applied).cluster(Forward(Scope::Leader(LONG_LIMIT))).plan(Readiness).locks(&[Cluster, Maintenance]),
     row("defrag", Hosts).reads(Applied).cluster(Forward(Scope::Any(LONG_LIMIT))).plan(Readiness).locks(&[Cluster, Maintenance]),
     row("restart", Hosts).reads(Applied).cluster(Forward(Scope::Rolling)).plan(Readiness).locks(&[Deploy, Cluster, Host, Maintenance]),
-    row("upgrade", Hosts).reads(Applied).plan(Readiness).locks(IN_TURN),
+    row("upgrade", Hosts).reads(Applied).plan(Readiness).locks(IN_TURN).recorded(Setup),
     row("update-os", Hosts).reads(Applied).cluster(Own).plan(Pending).locks(&[Deploy, Cluster, Host, Maintenance]),
     row("lock show", Nothing).reads(Applied),
     row("lock break", Hosts).reads(Applied),
@@ -63,20 +65,20 @@ pub(super) const COMMANDS: &[Properties] = &[
     row("backup drill", Hosts).reads(Applied).locks(&[Maintenance]),
     row("backup history", Nothing).reads(Applied).locks(&[Maintenance]),
     row("backup undo", Hosts).reads(Applied).locks(&[Maintenance]),
-    row("backup archive", Hosts).reads(Applied).locks(&[Maintenance]),
+    row("backup archive", Hosts).reads(Applied).locks(&[Maintenance]).daemon(),
     row("backup keygen", CallerFiles),
-    row("restore", Hosts).reads(Applied).plan(Pending).locks(IN_TURN),
-    row("recover", Hosts).reads(Applied).cluster(Own).plan(Pending).locks(&[Deploy, Cluster, Host, Maintenance]),
+    row("restore", Hosts).reads(Applied).plan(Pending).locks(IN_TURN).recorded(Restore),
+    row("recover", Hosts).reads(Applied).cluster(Own).plan(Pending).locks(&[Deploy, Cluster, Host, Maintenance]).recorded(Recovery),
 
     // A host needs its certificates before a configuration with TLS can be applied.
     row("pki init", Hosts).reads(Edited).locks(&[Host]),
     row("pki join", Hosts).reads(Edited).locks(&[Host]),
     row("pki issue", CallerFiles).reads(Edited).cluster(Own),
-    row("pki serve", Hosts).reads(Edited),
+    row("pki serve", Hosts).reads(Edited).daemon(),
     row("pki renew", Hosts).reads(Applied).cluster(Forward(Scope::Each)).locks(&[Host]),
     row("pki status", Nothing).reads(Edited).cluster(Forward(Scope::Each)),
     row("pki rotate-ca", Hosts).reads(Applied).cluster(Own).locks(&[Deploy, Cluster, Host]),
-    row("pki finish-renewal", Hosts).reads(Applied).locks(&[Host]),
+    row("pki finish-renewal", Hosts).reads(Applied).locks(&[Host]).unrecorded(),
     row("pki renew-client", Hosts),
     row("token create", Hosts).reads(Edited),
     row("token list", Nothing).reads(Edited),
@@ -84,7 +86,7 @@ pub(super) const COMMANDS: &[Properties] = &[
 
     row("seeds", CallerFiles),
     row("package", CallerFiles),
-    row("package-hook", Hosts).reads(Applied).locks(&[Host, Maintenance]),
+    row("package-hook", Hosts).reads(Applied).locks(&[Host, Maintenance]).unrecorded(),
     row("image base", CallerFiles),
     row("image inputs", CallerFiles),
     row("image build", CallerFiles),
@@ -99,7 +101,7 @@ pub(super) const COMMANDS: &[Properties] = &[
     row("image diff", CallerFiles),
     row("image check", Nothing),
     row("image review", CallerFiles),
-    row("image install", Hosts).locks(&[Host]),
+    row("image install", Hosts).locks(&[Host]).unrecorded(),
 
     row("explain", Nothing),
     row("commands", Nothing),
@@ -122,6 +124,10 @@ pub(super) struct Properties {
     /// The exit code of `--plan`, if the command has that flag.
     pub(super) plan: Option<PlanExit>,
     pub(super) locks: &'static [Lock],
+    /// The role of its record. `None` for the helpers of units and packages, and for a request, which has its sender's.
+    pub(super) record: Option<Role>,
+    /// Whether it runs until it is stopped.
+    pub(super) is_daemon: bool,
 }
 
 /// What a command can change, unless it is given `--plan`.
@@ -162,6 +168,11 @@ const fn row(name: &'static str, changes: Changes) -> Properties {
         cluster: None,
         plan: None,
         locks: &[],
+        record: match changes {
+            Hosts | HostsAndCallerFiles => Some(Routine),
+            Nothing | CallerFiles => None,
+        },
+        is_daemon: false,
     }
 }
 
@@ -194,6 +205,21 @@ impl Properties {
     const fn locks(mut self, locks: &'static [Lock]) -> Properties {
         self.locks = locks;
         self
+    }
+
+    const fn recorded(mut self, role: Role) -> Properties {
+        self.record = Some(role);
+        self
+    }
+
+    const fn unrecorded(mut self) -> Properties {
+        self.record = None;
+        self
+    }
+
+    const fn daemon(mut self) -> Properties {
+        self.is_daemon = true;
+        self.unrecorded()
     }
 
     /// The command, and the flag that selects this row.

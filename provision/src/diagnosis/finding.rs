@@ -24,6 +24,8 @@ pub(crate) enum State {
     Cloned,
     /// The archive or a backup has writes that the serving cluster lacks, and the operator has not decided yet.
     RolledBack,
+    /// A command has left its work unfinished. It precedes the states that this can cause.
+    CommandUnfinished,
     DiskFull,
     /// The clock has jumped so far that certificates are rejected.
     ClockWrong,
@@ -93,7 +95,7 @@ impl State {
     fn exit(self) -> Exit {
         match self {
             State::FileOutdated | State::OperationRunning | State::ClockSkew => Exit::Done,
-            State::DeploymentUnfinished | State::ChangesPending => Exit::ChangesPending,
+            State::CommandUnfinished | State::DeploymentUnfinished | State::ChangesPending => Exit::ChangesPending,
             _ if self <= State::Degraded => Exit::Unhealthy,
             _ => Exit::Done,
         }

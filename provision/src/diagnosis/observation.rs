@@ -20,6 +20,7 @@ use crate::command::Hint;
 use crate::config::{ByteSize, ClusterId, MemberId};
 use crate::host::disk::data_origin::MissingFileSystem;
 use crate::host::maintenance::{LastDefrag, RunHistory};
+use crate::host::records::commands::CommandRecord;
 use crate::host::records::last_start::SinceLastStart;
 use crate::host::systemd::UnitReport;
 use crate::membership::repair::LastRepair;
@@ -80,6 +81,7 @@ pub(crate) struct Observation {
     pub(crate) backups: Option<Backups>,
     pub(crate) last_defrag: Option<Observed<LastDefrag>>,
     pub(crate) last_repair: Option<LastRepair>,
+    pub(crate) commands: Commands,
     pub(crate) image: Option<ImageRelease>,
     pub(crate) kernel_problem: Option<String>,
     /// `None` unless the host is from an image, and its first boot explains why it is no member yet.
@@ -96,6 +98,21 @@ pub(crate) struct Observation {
     pub(crate) ahead: Option<Ahead>,
     #[serde(skip)]
     pub(crate) local: Local,
+}
+
+/// The records of the commands that have not done their work.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Commands {
+    pub(crate) unfinished: Vec<OpenRecord>,
+    /// `None` once the configuration has been edited again.
+    pub(crate) failed_reload: Option<CommandRecord>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct OpenRecord {
+    pub(crate) path: String,
+    /// `None` if the file is unreadable.
+    pub(crate) record: Option<CommandRecord>,
 }
 
 /// The parts of the report that no rule reads, and that are not sent. Commands on the host itself use them.

@@ -13,7 +13,7 @@ use super::{
 use crate::client::{self, MemberAddress, ProbeResult};
 use crate::clock;
 use crate::desired::{Access, Account};
-use crate::host::records::deployed;
+use crate::host::records::{commands, deployed};
 use crate::output::Output;
 use crate::paths::{self, SERVER_UNIT};
 
@@ -213,6 +213,7 @@ impl Host for RealHost {
     }
 
     fn replace_file(&mut self, path: &str, content: &[u8], access: Access) -> Result<(), HostError> {
+        commands::note_change();
         replace::replace_file(&self.locate(path)?, content, self.ownership(access)?)
     }
 
@@ -221,6 +222,7 @@ impl Host for RealHost {
     }
 
     fn remove_file(&mut self, path: &str) -> Result<(), HostError> {
+        commands::note_change();
         let full = self.locate(path)?;
         std::fs::remove_file(&full).map_err(file_error("remove", full.display()))?;
         replace::sync_parent(&full)
@@ -270,6 +272,7 @@ impl Host for RealHost {
     }
 
     fn act_on_unit(&mut self, name: &str, action: UnitAction) -> Result<(), HostError> {
+        commands::note_change();
         if action == UnitAction::Restart && name == SERVER_UNIT {
             self.replaced_pid = systemd::main_pid(name)?;
         }

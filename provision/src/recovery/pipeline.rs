@@ -17,6 +17,7 @@ use crate::command::guard::{self, Consent, Loss};
 use crate::config::{ByteSize, StoragePrefix};
 use crate::diagnosis::{Condition, Situation};
 use crate::exit_code::Exit;
+use crate::host::records::commands;
 use crate::output::Output;
 use crate::survey::{Comparison, Found, Reading, Source, free_space_hint};
 
@@ -76,6 +77,9 @@ pub(super) fn run(target: &mut dyn Target, request: &Request, output: &Output) -
     // 1. Survey.
     let (mut situation, mut reading) = observe(target, &request)?;
     missing_disks::check(&situation, &request, output)?;
+    if request.goal.is_restore() && request.confirmation.as_deref() == Some(target.cluster_name()) {
+        commands::note_confirmation();
+    }
     let setup = target.plan_setup(reading)?;
     if !setup.steps.is_empty() {
         if request.is_plan {
@@ -147,8 +151,10 @@ pub(super) fn run(target: &mut dyn Target, request: &Request, output: &Output) -
 
     // 5. Execute.
     for step in &plan.steps {
+        commands::note_data_change();
         target.execute(step, &decision)?;
     }
+    commands::note_data_in_place();
     let finished = target.finish(&plan);
     let exit = match fit.and_then(|fit| fit.refused_writes()) {
         Some(text) => {

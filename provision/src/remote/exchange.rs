@@ -9,6 +9,7 @@ use super::{LONG_LIMIT, Progress, Remote, lock};
 use crate::clock::Deadline;
 use crate::command::{CommandError, Hint, rerun, shell_command};
 use crate::exit_code::Exit;
+use crate::host::records::commands;
 use crate::host::records::deployed;
 use crate::version;
 
@@ -98,6 +99,7 @@ impl Remote {
         self.require_own_release()?;
         let envelope = Envelope {
             command_line: rerun::same_command().words().to_vec(),
+            operation: commands::operation(),
             settings,
             request: serde_json::to_value(request).map_err(CommandError::caused_by)?,
         };

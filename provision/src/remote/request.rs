@@ -9,11 +9,15 @@ use serde_json::{Value, json};
 
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::exit_code::Exit;
+use crate::host::records::commands::Operation;
 use crate::invocation::arguments::GlobalArguments;
 use crate::output::{ErrorEvent, Output, StepEvent, StepStatus};
 
 pub(crate) trait Request: Declared + Serialize + DeserializeOwned {
     type Response: Serialize + DeserializeOwned;
+
+    /// Whether the host keeps a record of the command that sends it.
+    const CHANGES_HOST: bool = false;
 
     fn settings(&self) -> SettingsUse {
         SettingsUse::OfFile
@@ -48,6 +52,7 @@ pub(crate) use requests;
 
 pub(crate) struct Handler {
     pub(crate) name: &'static str,
+    pub(crate) changes_host: bool,
     pub(crate) serve: fn(Value, &GlobalArguments, &Output) -> Result<Value, CommandError>,
 }
 
@@ -55,6 +60,7 @@ impl Handler {
     pub(crate) const fn of<R: Request>() -> Handler {
         Handler {
             name: R::NAME,
+            changes_host: R::CHANGES_HOST,
             serve: |request, global, output| {
                 let request = R::deserialize(request).map_err(CommandError::caused_by)?;
                 Ok(json!(request.serve(global, output)?))
@@ -65,6 +71,7 @@ impl Handler {
     pub(crate) const fn read_only<R: ReadOnly>() -> Handler {
         Handler {
             name: R::NAME,
+            changes_host: R::CHANGES_HOST,
             serve: |request, global, output| {
                 let request = R::deserialize(request).map_err(CommandError::caused_by)?;
                 Ok(json!(R::without_secrets(request.serve(global, output)?)))
@@ -97,6 +104,8 @@ pub(crate) enum Settings {
 pub(crate) struct Envelope<R> {
     /// What the operator has typed, for advice that repeats it with a further flag.
     pub(crate) command_line: Vec<String>,
+    /// The same command, for the host's record. `None` if it changes nothing.
+    pub(crate) operation: Option<Operation>,
     pub(crate) settings: Settings,
     pub(crate) request: R,
 }

@@ -65,7 +65,13 @@ pub(crate) fn one_line(text: &str) -> String {
     let mut joined = String::new();
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
         if !joined.is_empty() {
-            joined += if joined.ends_with(['.', ':', ';']) { " " } else { "; " };
+            joined += if joined.ends_with(['.', ':', ';']) {
+                " "
+            } else if line.starts_with(char::is_uppercase) {
+                ". "
+            } else {
+                "; "
+            };
         }
         joined += line;
     }

@@ -9,10 +9,11 @@ use serde_json::json;
 
 use super::user_data::has_cloud_init;
 use crate::appliance::first_boot::hostname::reset_host_name;
+use crate::host::records::commands;
 use crate::host::systemd;
 use crate::host::{HostError, file_error};
 use crate::output::{Output, StepStatus};
-use crate::paths::{CLOUD_INIT, SERVER_UNIT};
+use crate::paths::{CLOUD_INIT, PROVISION_DIR, SERVER_UNIT};
 use crate::setup::first_boot_state;
 
 const PHASE: &str = "sysprep";
@@ -85,6 +86,9 @@ pub(super) fn generalize_guest(output: &Output) -> Result<(), HostError> {
     Subprocess::new("journalctl").arg("--relinquish-var").run()?;
     for path in PATHS_TO_REMOVE {
         remove(Path::new(path))?;
+    }
+    for name in commands::FILE_NAMES {
+        remove(&Path::new(PROVISION_DIR).join(name))?;
     }
     for dir in DIRS_TO_STRIP {
         remove_files(Path::new(dir))?;

@@ -76,6 +76,8 @@ pub(crate) enum Change {
 impl Request for Change {
     type Response = ();
 
+    const CHANGES_HOST: bool = true;
+
     fn settings(&self) -> SettingsUse {
         match self {
             Change::Bootstrap { .. } | Change::Apply { .. } | Change::Join { .. } | Change::Replace { .. } => {

@@ -134,6 +134,8 @@ pub(crate) struct AdvanceRotation;
 impl Request for AdvanceRotation {
     type Response = bool;
 
+    const CHANGES_HOST: bool = true;
+
     fn settings(&self) -> SettingsUse {
         SettingsUse::Applied
     }
@@ -154,6 +156,8 @@ pub(crate) struct CreateBackup {
 
 impl Request for CreateBackup {
     type Response = SavedBackup;
+
+    const CHANGES_HOST: bool = true;
 
     fn settings(&self) -> SettingsUse {
         SettingsUse::Applied
@@ -219,6 +223,8 @@ pub(crate) struct UpdateOs {
 impl Request for UpdateOs {
     /// With whether a plan has found work.
     type Response = (UpdateResult, bool);
+
+    const CHANGES_HOST: bool = true;
 
     fn settings(&self) -> SettingsUse {
         SettingsUse::Applied

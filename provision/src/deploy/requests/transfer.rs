@@ -77,6 +77,8 @@ pub(crate) struct ImportSecret {
 impl Request for ImportSecret {
     type Response = ();
 
+    const CHANGES_HOST: bool = true;
+
     fn serve(self, _: &GlobalArguments, _: &Output) -> Result<(), CommandError> {
         let content = decrypt(&self.ciphertext, Path::new(IDENTITY_FILE))?;
         if !self.is_for_service {

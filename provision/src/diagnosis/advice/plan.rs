@@ -82,13 +82,14 @@ impl Situation {
                 None => NO_LOSS,
             },
 
+            Step::Repeat { is_restore: true, .. } => lose("writes that the restored data lacks are set aside"),
             Step::PruneBackups => on_hosts(&|_, host| plan_pruning(host)),
             Step::RemoveBackup(dir) => lose(format!("nothing can be restored from {dir} any more")),
             Step::AllowBackupRemoval(_) => lose("the next backup may remove older ones"),
             Step::DisableAuthentication => lose("every client may read and write all keys"),
 
             // These refuse every loss themselves, or wait for the operator before it.
-            Step::Bootstrap | Step::Join | Step::Reload | Step::RotateCa(_) => NO_LOSS,
+            Step::Bootstrap | Step::Join | Step::Reload | Step::RotateCa(_) | Step::Repeat { .. } => NO_LOSS,
 
             // These take nothing away, and the reports have nothing that would stop them.
             Step::ContinueServer
@@ -101,6 +102,7 @@ impl Situation {
             | Step::RetryKernel
             | Step::CancelAddition(_)
             | Step::DisarmAlarms
+            | Step::ForgetCommand(_)
             | Step::BackUp(_)
             | Step::RenewCertificates { all: true }
             | Step::OwnTrees(_)

@@ -60,6 +60,14 @@ pub(crate) enum Step {
     Upgrade,
     Deploy(String, Permits),
 
+    /// An unfinished command from its record. It has no consents, so it shows its plan and asks again.
+    Repeat {
+        command: ShellCommand,
+        is_restore: bool,
+    },
+    /// Deletes this record of an unfinished command.
+    ForgetCommand(String),
+
     Recover(ClusterFile),
     /// Also replaces the settings of the hosts, which have their former addresses.
     RecoverAtNewAddresses(String),
@@ -190,6 +198,9 @@ impl Step {
             Step::Reload => shell_command!["systemctl", "reload", "holdfast"],
             Step::Upgrade => shell_command!["provision", "upgrade", "--rolling"],
             Step::Deploy(file, permits) => shell_command!["provision", "deploy", file].args(permits.flags()),
+
+            Step::Repeat { command, .. } => command.clone(),
+            Step::ForgetCommand(record) => shell_command!["rm", record],
 
             Step::Recover(file) => with_file(shell_command!["provision", "recover"], file),
             Step::RecoverAtNewAddresses(file) => {

@@ -4,6 +4,7 @@
 //! Each part is a function that returns its value. [`Observer::observe`] runs them, and builds the report from the values.
 
 mod attempts;
+mod commands;
 mod drift;
 mod evidence;
 mod file_access;
@@ -102,6 +103,8 @@ impl<'a> Observer<'a> {
         let (first_boot, divergence) = (host::first_boot(), checks::divergence(self.dirs.data));
         let full_mounts = host::full_mounts(spec, &mut errors);
         let last_repair = errors.keep(LastRepair::read()).flatten();
+        // The command that is about to change the cluster may be the one that closes a record.
+        let commands = (!matches!(scope, Scope::BeforeChange)).then(|| commands::read(&mut errors));
         let state = errors.keep(read_state()).unwrap_or_default();
         let since_last_start =
             has_systemd.then(|| last_start::compare(&state, self.dirs.data).map_err(|error| error.to_string()));
@@ -229,6 +232,7 @@ impl<'a> Observer<'a> {
             backups: files.backups,
             last_defrag: files.last_defrag,
             last_repair,
+            commands: commands.unwrap_or_default(),
             image: ImageRelease::of_host(),
             kernel_problem: kernel_fallback::problem(),
             first_boot,

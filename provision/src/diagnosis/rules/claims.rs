@@ -395,7 +395,7 @@ fn knows_backup(observation: &Observation) -> bool {
 }
 
 /// Whether a stop on purpose can cause this state.
-fn is_absence(state: State) -> bool {
+pub(super) fn is_absence(state: State) -> bool {
     use State::*;
 
     matches!(

@@ -6,6 +6,7 @@
 mod certificates;
 mod claims;
 mod clock;
+mod commands;
 mod deployment;
 mod disk;
 mod experience;
@@ -51,6 +52,7 @@ impl Situation {
         for (member, observation) in self.observed().filter(|(member, _)| member.is_serving()) {
             found.extend(maintenance::findings(member, observation));
         }
+        self.add_unfinished_commands(&mut found);
         found
     }
 

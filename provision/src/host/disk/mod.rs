@@ -9,3 +9,4 @@ pub(crate) mod instance_disk;
 pub(crate) mod measure;
 pub(crate) mod mount;
 mod partition;
+pub(crate) mod stall;

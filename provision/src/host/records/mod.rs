@@ -1,5 +1,6 @@
 //! The files in which commands keep what later commands must know.
 
+pub(crate) mod commands;
 pub(crate) mod deployed;
 pub(crate) mod last_start;
 pub(crate) mod state;

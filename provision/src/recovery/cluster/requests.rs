@@ -6,6 +6,7 @@ use crate::command::CommandError;
 use crate::command::guard::Consent;
 use crate::config::StoragePrefix;
 use crate::exit_code::Exit;
+use crate::host::records::commands;
 use crate::invocation::arguments::GlobalArguments;
 use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::output::Output;
@@ -211,7 +212,15 @@ impl RecoveryStep {
 impl Request for RecoveryStep {
     type Response = ();
 
+    const CHANGES_HOST: bool = true;
+
     fn serve(self, global: &GlobalArguments, output: &Output) -> Result<(), CommandError> {
+        if matches!(
+            self,
+            RecoveryStep::Stop | RecoveryStep::SaveMember | RecoveryStep::SaveAhead(_)
+        ) {
+            commands::note_partial_data_change();
+        }
         match self {
             RecoveryStep::Stop => on_member(global, Access::None, output, |rebuild| rebuild.member.stop()),
             RecoveryStep::SaveMember => on_member(global, Access::Full, output, |rebuild| {

@@ -22,7 +22,7 @@ use crate::command::{CommandError, Failure, Hint, rerun};
 use crate::config::{ClusterId, MemberId, Spec, StoragePrefix, cluster_id_from_flags};
 use crate::host::maintenance::runs::write_state_file;
 use crate::host::network::OwnUrls;
-use crate::host::records::state_file;
+use crate::host::records::{commands, state_file};
 use crate::host::{HostError, MemberDirs, ServerBinary, ServerTool};
 use crate::invocation::arguments::TestPaths;
 use crate::output::{Output, StepStatus};
@@ -218,6 +218,7 @@ impl<'a> Rebuild<'a> {
         }
         let data = self.replace_data(selected, &new)?;
         self.member.record(&new)?;
+        commands::note_data_in_place();
         self.member.start(self.is_alone())?;
         if self.member.has_service() {
             access::update_after_start(self);
