@@ -67,7 +67,7 @@ pub(crate) fn admission(ports: &[u16]) -> Vec<Admission> {
             .map_or(Possible::Unknown, |lists| unit_accepts(lists, is_ipv6))
     };
     let of_ruleset = |is_ipv6, port| {
-        let objects = listing.as_ref()?["nftables"].as_array()?;
+        let objects = listing.as_ref()?;
         let accepts = |interface: &String| {
             ruleset::accepts(
                 objects,
@@ -103,9 +103,17 @@ fn interfaces() -> BTreeSet<String> {
         .collect()
 }
 
-fn list_ruleset() -> Option<Value> {
-    let nft = Subprocess::new("nft").args(["--json", "list", "ruleset"]);
-    nft.timeout(LISTING_TIMEOUT).run().ok()?.stdout_text().parse().ok()
+fn list_ruleset() -> Option<Vec<Value>> {
+    let list = |option| {
+        let nft = Subprocess::new("nft").args([option, "list", "ruleset"]);
+        Some(nft.timeout(LISTING_TIMEOUT).run().ok()?.stdout_text())
+    };
+    let json = list("--json")?;
+    let mut objects = std::mem::take(json.parse::<Value>().ok()?.get_mut("nftables")?.as_array_mut()?);
+    if json.contains("\"xt\"") {
+        ruleset::remove_rules_for_other_states(&mut objects, &list("--handle")?);
+    }
+    Some(objects)
 }
 
 /// The properties of the server's unit and of its default slices, whose lists systemd merges. Empty without systemd.

@@ -57,6 +57,30 @@ pub(super) fn accepts(objects: &[Value], packet: &Packet<'_>) -> Possible {
     result.min().unwrap_or(Yes)
 }
 
+/// Removes the rules that apply to no new connection. For the rules of iptables, only `listing`, which is the output of
+/// `nft --handle list ruleset`, has the states.
+pub(super) fn remove_rules_for_other_states(objects: &mut Vec<Value>, listing: &str) {
+    let (mut table, mut removed) = (("", ""), Vec::new());
+    for line in listing.lines() {
+        let words = Vec::from_iter(line.split_whitespace());
+        let is_other = |state| ["established", "related", "invalid"].contains(&state);
+        let mut conditions = words
+            .windows(3)
+            .take_while(|words| !["comment", "log"].contains(&words[0]));
+        let is_for_others = conditions.any(|words| words[..2] == ["ct", "state"] && words[2].split(',').all(is_other));
+        match words[..] {
+            ["table", family, name, ..] => table = (family, name),
+            [.., "#", "handle", handle] if is_for_others => removed.push((table, handle.parse::<u64>().ok())),
+            _ => {}
+        }
+    }
+    objects.retain(|object| {
+        let rule = &object["rule"];
+        let key = ((text(&rule["family"]), text(&rule["table"])), rule["handle"].as_u64());
+        !removed.contains(&key)
+    });
+}
+
 /// The path of a packet through one table.
 struct Walk<'a> {
     packet: &'a Packet<'a>,
@@ -288,18 +312,48 @@ fn list(value: &Value) -> &[Value] {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
-    /// Each table is named after its result for port 2379 over IPv4 on eth0.
+    const PACKET: Packet<'_> = Packet {
+        interface: "eth0",
+        is_ipv6: false,
+        port: 2379,
+    };
+
+    #[test]
+    fn states_in_rules_of_iptables_come_from_the_text() {
+        let accepts_with = |rule: &str| {
+            let mut objects = vec![
+                json!({"table": {"family": "ip", "name": "filter"}}),
+                json!({"chain": {"family": "ip", "table": "filter", "name": "INPUT", "hook": "input", "policy": "drop"}}),
+                json!({"rule": {"family": "ip", "table": "filter", "chain": "INPUT", "handle": 3,
+                    "expr": [{"xt": {"type": "match", "name": "conntrack"}}, {"accept": null}]}}),
+            ];
+            let other = "table ip other { # handle 2\n\t\tct state invalid drop # handle 3\n";
+            let listing = format!("{other}table ip filter {{ # handle 1\n\t\t{rule} # handle 3\n");
+            remove_rules_for_other_states(&mut objects, &listing);
+            accepts(&objects, &PACKET)
+        };
+        assert_eq!(
+            accepts_with("ct state related,established counter packets 0 bytes 0 accept"),
+            No
+        );
+        for rule in [
+            "ct state new,established accept",
+            "ct state != invalid accept",
+            "xt match conntrack accept",
+        ] {
+            assert_eq!(accepts_with(rule), Unknown, "{rule}");
+        }
+    }
+
+    /// Each table is named after its result.
     #[test]
     fn tables_of_a_real_listing_have_their_expected_results() {
         let listing: Value = include_str!("testdata/ruleset.json").parse().expect("JSON");
         let objects = list(&listing["nftables"]);
-        let packet = Packet {
-            interface: "eth0",
-            is_ipv6: false,
-            port: 2379,
-        };
 
         let tables = Vec::from_iter(objects.iter().filter_map(|object| object.get("table")));
         assert_eq!(
@@ -310,9 +364,9 @@ mod tests {
             let name = text(&table["name"]);
             let mut alone = objects.to_vec();
             alone.retain(|object| object.get("table").is_none_or(|other| other == table));
-            let result = format!("{:?}_", accepts(&alone, &packet)).to_lowercase();
+            let result = format!("{:?}_", accepts(&alone, &PACKET)).to_lowercase();
             assert!(name.starts_with(&result), "{name}: {result}");
         }
-        assert_eq!((accepts(objects, &packet), accepts(&[], &packet)), (No, Yes));
+        assert_eq!((accepts(objects, &PACKET), accepts(&[], &PACKET)), (No, Yes));
     }
 }
