@@ -92,6 +92,7 @@ enable_rival() {
     on "$1" systemctl enable --now rival
 }
 
+# shellcheck disable=SC2153 # wait_for_headline sets OUTPUT.
 limit_all_services() {
     write_lines "$1" /etc/systemd/system/service.d/baseline.conf '[Service]' LimitAS=4G
     on "$1" systemctl daemon-reload
@@ -111,7 +112,6 @@ changes_of_the_unit_are_named() {
     # Without a daemon-reload, the restart does not try the edit.
     write_lines "$1" "$DROP_IN" '[Service]' Environment=PASSWORD=hunter3
     on "$1" systemctl restart holdfast
-    wait_for "$(on "$1" systemctl show --value --property=InvocationID holdfast)" "$1" cat /var/lib/provision/last-start.json
     wait_for_headline "$1" 'last good start: Environment' "$HEADLINE_SECONDS" || fail "the edit counts as tried: $OUTPUT"
 
     on "$1" rm "$DROP_IN"
@@ -265,6 +265,14 @@ firewall() {
     in_network "$1" nft "add table inet incident
         add chain inet incident input { type filter hook input priority 0; }
         add rule inet incident input iifname host0 $2"
+}
+
+# install_nft NODE: this machine's program, with the libraries that the host lacks.
+install_nft() {
+    local file
+    for file in /sbin/nft $(ldd /usr/sbin/nft | grep -oP '=> (/usr)?\K/\S+'); do
+        [ -e "$WORK/$1/usr$file" ] || install -D "/usr$file" "$WORK/$1/usr$file"
+    done
 }
 
 # block_port PORT drop|reject NODE...

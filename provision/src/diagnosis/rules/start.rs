@@ -101,8 +101,7 @@ impl Situation {
 
 /// The mask has replaced the unit's file, so the advice that follows writes that again.
 pub(in crate::diagnosis) fn unmask(units: Vec<String>) -> Remedy {
-    Remedy::new(Step::UnmaskUnits(units))
-        .hint("then run provision status again, for the command that restores the unit")
+    Remedy::new(Step::UnmaskUnits(units)).hint("then run provision status again, for the steps that restore the unit")
 }
 
 /// The cause and the remedy, if the server may not use its files.

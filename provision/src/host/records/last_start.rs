@@ -55,7 +55,7 @@ pub(crate) struct SinceLastStart {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Change {
-    /// The name of a directive, or "the owner".
+    /// The name of a directive, "every directive" or "the owner".
     pub(crate) property: String,
     /// The file that sets the directive or did so, or the directory of the data.
     pub(crate) path: String,
@@ -69,30 +69,17 @@ impl fmt::Display for Change {
 
 /// Records the start of the running server, unless it has not finished, or is recorded already.
 pub(crate) fn record(state: &State, data_dir: &Path) -> Result<(), HostError> {
-    let Some(loaded) = systemd::loaded_unit(SERVER_UNIT)? else {
-        return Ok(());
-    };
     let previous = match state_file::read::<Record>(Path::new(PATH)) {
         Err(HostError::DamagedState { .. }) => None,
         previous => previous?,
     };
-    if previous
-        .as_ref()
-        .is_some_and(|last| last.invocation == loaded.invocation)
-    {
+    let Some(record) = later_start(
+        previous.as_ref(),
+        unit_files(&Target::Live, state)?,
+        data_owner(data_dir)?,
+    )?
+    else {
         return Ok(());
-    }
-
-    let is_modified = |path: &str| time_since_change(path).is_some_and(|age| age < loaded.age);
-    let record = Record {
-        files: in_force(
-            unit_files(&Target::Live, state)?,
-            &loaded,
-            previous.as_ref(),
-            is_modified,
-        ),
-        data_owner: data_owner(data_dir)?,
-        invocation: loaded.invocation,
     };
     let content = serde_json::to_vec(&record).expect("strings serialize");
     replace_file(Path::new(PATH), &content, Ownership::current_user(0o600))
@@ -100,25 +87,56 @@ pub(crate) fn record(state: &State, data_dir: &Path) -> Result<(), HostError> {
 
 pub(crate) fn compare(state: &State, data_dir: &Path) -> Result<SinceLastStart, HostError> {
     let files = unit_files(&Target::Live, state)?;
-    let mut found = SinceLastStart {
-        drop_ins: operator_drop_ins(&files),
-        ..SinceLastStart::default()
-    };
+    let drop_ins = operator_drop_ins(&files);
     let Some(record) = state_file::read::<Record>(Path::new(PATH))? else {
-        return Ok(found);
+        return Ok(SinceLastStart {
+            drop_ins,
+            ..SinceLastStart::default()
+        });
     };
 
-    found.is_recorded = true;
-    found.changes = changes(&record.files, &files);
-    if let (Some(then), Some(now)) = (record.data_owner, data_owner(data_dir)?)
-        && then != now
+    let owner = data_owner(data_dir)?;
+    let changes_since = |record: &Record| {
+        let mut changes = changes(&record.files, &files);
+        if record.data_owner.zip(owner).is_some_and(|(then, now)| then != now) {
+            changes.push(Change {
+                property: "the owner".to_owned(),
+                path: data_dir.join("member").display().to_string(),
+            });
+        }
+        changes
+    };
+
+    // A start has no record if the disk was full, or if the recording unit was still running for the previous one.
+    let mut changes = changes_since(&record);
+    if !changes.is_empty()
+        && let Some(later) = later_start(Some(&record), files.clone(), owner)?
     {
-        found.changes.push(Change {
-            property: "the owner".to_owned(),
-            path: data_dir.join("member").display().to_string(),
-        });
+        changes = changes_since(&later);
     }
-    Ok(found)
+    Ok(SinceLastStart {
+        is_recorded: true,
+        changes,
+        drop_ins,
+    })
+}
+
+/// The record for the running server. `None` if it has not finished its start, or if that is the one of `previous`.
+fn later_start(
+    previous: Option<&Record>,
+    files: Vec<UnitFile>,
+    data_owner: Option<u32>,
+) -> Result<Option<Record>, HostError> {
+    let is_later = |loaded: &LoadedUnit| previous.is_none_or(|previous| previous.invocation != loaded.invocation);
+    let Some(loaded) = systemd::loaded_unit(SERVER_UNIT)?.filter(is_later) else {
+        return Ok(None);
+    };
+    let is_modified = |path: &str| time_since_change(path).is_some_and(|age| age < loaded.age);
+    Ok(Some(Record {
+        files: in_force(files, &loaded, previous, is_modified),
+        data_owner,
+        invocation: loaded.invocation,
+    }))
 }
 
 /// The versions of `files` with which the server has started. A first record takes a modified file as it is, because it may
@@ -221,9 +239,18 @@ fn operator_drop_ins(files: &[UnitFile]) -> Vec<(String, Vec<String>)> {
 
 /// The directives whose sequence of values differs, apart from the files that `provision` has since written or removed.
 fn changes(then: &[UnitFile], now: &[UnitFile]) -> Vec<Change> {
+    if let Some(unit) = then.iter().find(|file| !file.is_drop_in())
+        && now.iter().all(|file| file.is_drop_in() || file.settings.is_empty())
+    {
+        return vec![Change {
+            property: "every directive".to_owned(),
+            path: unit.path.clone(),
+        }];
+    }
+
     let is_relevant = |file: &&UnitFile| match now.iter().find(|current| current.path == file.path) {
         Some(current) => !current.is_own,
-        None => !(file.is_own && file.is_drop_in()),
+        None => !file.is_own,
     };
     let mut directives: BTreeMap<&str, [Vec<(&Sha256Hex, &str)>; 2]> = BTreeMap::new();
     for (side, files) in [then, now].into_iter().enumerate() {
@@ -308,7 +335,7 @@ mod tests {
         let then = read(&[(UNIT, "# own\nNice=1\nUser=a"), (TUNING, "# own\nNice=3")]);
         assert_eq!(changed(&then, &[(UNIT, "# own\nNice=2\nUser=b")]), [""; 0]);
         assert_eq!(changed(&then, &[(UNIT, "Nice=2\nUser=a")]), [format!("Nice of {UNIT}")]);
-        assert_eq!(changed(&then, &[]).len(), 2, "it was deleted");
+        assert_eq!(changed(&then, &[]), [format!("every directive of {UNIT}")]);
     }
 
     #[test]
