@@ -63,6 +63,74 @@ cause_faults() {
     fi
 }
 
+# cause_faults_while_stopped SEED: as during maintenance. No start has failed yet, so nothing has reported the faults.
+cause_faults_while_stopped() {
+    local count
+    GENERATOR=$(cksum <<<"$1" | cut -d ' ' -f 1)
+    on db-3 systemctl stop holdfast
+    pick 1 1 1 2
+    for ((count = PICKED; count > 0; count--)); do
+        pick file file unit unit owner port disk
+        "${PICKED}_fault" db-3
+    done
+}
+
+# cause_degradation SEED: db-3 serves a busy application badly, or only from the inside.
+cause_degradation() {
+    GENERATOR=$(cksum <<<"$1" | cut -d ' ' -f 1)
+    start_writer
+    wait_for_writes 10
+    pick loss lockout starvation slow_disk
+    case $PICKED in
+    loss)
+        pick 40 50 60
+        note_fault "drop $PICKED % of the packets to db-3"
+        firewall db-3 "numgen random mod 100 < $PICKED drop"
+        person_can open_firewall db-3
+        ;;
+    lockout)
+        pick drop reject
+        note_fault "$PICKED the packets to the client port of db-3"
+        block_port 2379 "$PICKED" db-3
+        person_can open_firewall db-3
+        ;;
+    starvation)
+        note_fault "let the server of db-3 run for a tenth of the time"
+        alternate "signal_server db-3 STOP" "signal_server db-3 CONT"
+        ;;
+    slow_disk)
+        note_fault "let the data disk of db-3 write for a tenth of the time"
+        alternate "fsfreeze --freeze $WORK/db-3$DATA" "thaw_disks db-3"
+        ;;
+    esac
+}
+
+# alternate HINDER RELEASE: runs these commands in turns, until a person ends that.
+alternate() {
+    touch "$WORK/fault.runs" "$WORK/fault.active"
+    (
+        trap 'rm "$WORK/fault.active"' EXIT
+        while [ -e "$WORK/fault.runs" ]; do
+            $1
+            sleep 1.8
+            $2
+            sleep 0.2
+        done
+    ) &
+    person_can end_alternation
+}
+
+end_alternation() {
+    rm -f "$WORK/fault.runs"
+    wait_until test ! -e "$WORK/fault.active"
+}
+
+# A trial that has failed leaves these running.
+end_background_work() {
+    end_alternation
+    stop_writer
+}
+
 # cause_loss SEED: a disk or a host is destroyed under a writer, and a blank one takes its place.
 cause_loss() {
     local kinds=(data_disk backup_disk host) targets lost_at node
@@ -215,6 +283,49 @@ disk_fault() {
         person_can boot_with_disks "$@"
         ;;
     esac
+}
+
+unit_fault() {
+    local dir
+    pick mask disable limit limit
+    case $PICKED in
+    mask)
+        note_fault "mask the unit on $1"
+        on "$1" ln --symbolic --force /dev/null /etc/systemd/system/holdfast.service
+        ;;
+    disable)
+        note_fault "disable the unit on $1"
+        on "$1" systemctl disable holdfast || true
+        ;;
+    limit)
+        pick /etc/systemd/system/holdfast.service.d /etc/systemd/system/service.d /run/systemd/system/holdfast.service.d
+        dir=$PICKED
+        pick LimitAS=4G LimitNOFILE=16 User=nobody
+        # Other services would fail too.
+        [ "$dir" != /etc/systemd/system/service.d ] || PICKED=LimitAS=4G
+        note_fault "set $PICKED in $dir on $1"
+        on "$1" sh -c 'mkdir -p "$0" && printf "[Service]\n%s\n" "$1" >"$0/baseline.conf"' "$dir" "$PICKED"
+        person_can remove_unit_file "$1" "$dir/baseline.conf"
+        ;;
+    esac
+    on "$1" systemctl daemon-reload
+}
+
+remove_unit_file() {
+    on "$1" rm -f "$2"
+    on "$1" systemctl daemon-reload
+}
+
+# As after a reinstallation in which the account gets another ID.
+owner_fault() {
+    note_fault "give the data of $1 to another user"
+    on "$1" chown --recursive 4711:4711 "$DATA" || true
+}
+
+port_fault() {
+    note_fault "take the client port of $1"
+    on "$1" systemd-run --quiet --collect --unit=squatter systemd-socket-activate --accept --listen=0.0.0.0:2379 /bin/true || true
+    person_can on "$1" systemctl stop squatter
 }
 
 remove_file() {
