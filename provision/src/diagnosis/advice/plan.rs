@@ -69,6 +69,14 @@ impl Situation {
             Step::Recover(_) | Step::RecoverAtNewAddresses(_) | Step::ForceNewCluster(_) => self
                 .plan_recovery(remedy)
                 .and(on_hosts(&|member, host| self.plan_recovery_on(member, host, remedy))),
+            Step::Repeat { is_restore: true, .. } => {
+                // A restore replaces the data, so of the obstacles to a start only the mask is certain to remain.
+                on_hosts(&|member, host| match host.server() {
+                    Some(server) if server.is_masked => refuse_masks(member, host.masked_units()),
+                    _ => NO_LOSS,
+                })?;
+                lose("writes that the restored data lacks are set aside")
+            }
             Step::Replace(name) => self.plan_replacement(name),
 
             Step::RecoverSpace(_) => self.plan_space_recovery(),
@@ -82,7 +90,6 @@ impl Situation {
                 None => NO_LOSS,
             },
 
-            Step::Repeat { is_restore: true, .. } => lose("writes that the restored data lacks are set aside"),
             Step::PruneBackups => on_hosts(&|_, host| plan_pruning(host)),
             Step::RemoveBackup(dir) => lose(format!("nothing can be restored from {dir} any more")),
             Step::AllowBackupRemoval(_) => lose("the next backup may remove older ones"),

@@ -233,6 +233,37 @@ fn refused_step_gives_way_to_what_comes_first() {
 }
 
 #[test]
+fn mask_is_removed_before_any_step_that_needs_the_unit() {
+    let mut host = healthy_host();
+    stop(&mut host);
+    server_of(&mut host).is_masked = true;
+    let situation = Situation::new(None, vec![Member::observed("a", host)]);
+
+    let restore = Step::Repeat {
+        command: shell_command!["provision", "restore"],
+        is_restore: true,
+    };
+    for step in [
+        Step::StartServer { waits: true },
+        Step::EnableServer,
+        Step::start_unit("holdfast.service"),
+        Step::Recover(None),
+        Step::Upgrade,
+        Step::APPLY,
+        Step::deploy("c.toml"),
+        restore,
+    ] {
+        let advice = situation.advise(Remedy::new(step.clone()));
+        assert_eq!(
+            advice.next_line(),
+            "Next: systemctl unmask holdfast.service",
+            "{step:?}"
+        );
+        assert_eq!(advice.postponed[0].command, step.command());
+    }
+}
+
+#[test]
 fn history_is_no_loss_where_the_command_keeps_it() {
     let mut situation = single_host(&[FullOfHistory]);
     let losses = |situation: &Situation| serde_json::json!(situation.diagnose().findings[0])["losses"].clone();
