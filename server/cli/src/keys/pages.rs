@@ -153,7 +153,7 @@ pub(crate) async fn for_each(
 pub(crate) async fn get(connection: &Connection, key: &[u8], revision: i64) -> Result<(Option<KeyValue>, i64), Status> {
     let mut found = None;
     let revision = for_each(connection, &KeySelector::single(key), revision, |pair| {
-        found = Some(pair)
+        found = Some(pair);
     })
     .await?;
     Ok((found, revision))
