@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use provision_base::text::list_words;
 
-use super::start::{changes, with_suspects};
+use super::start::{changes, restore_unit_file, with_suspects};
 use super::{is_explained, server_log};
 use crate::client::Alarm;
 use crate::client::net::{NoResponse, Reason};
@@ -241,6 +241,8 @@ impl Situation {
         let is_disabled = server.is_some_and(|server| !server.is_enabled);
         let remedy = if needs_recovery {
             Remedy::new(self.recovery())
+        } else if let Some(restore) = observation.and_then(restore_unit_file) {
+            restore.on(&[member])
         } else if is_disabled && !self.is_outage() {
             Remedy::new(Step::EnableServer).on(&[member])
         } else {

@@ -7,7 +7,7 @@ use super::server::has_failed_with;
 use crate::diagnosis::evidence::{AccessFix, DeniedPath};
 use crate::diagnosis::{Condition, Finding, Look, Member, Observation, Remedy, Situation, State, Step};
 use crate::host::records::last_start::SinceLastStart;
-use crate::paths::SERVER_UNIT;
+use crate::paths::{SERVER_UNIT, UNIT_DIR};
 
 /// The headline is one line. The report has all changes.
 const CHANGES_SHOWN: usize = 3;
@@ -102,6 +102,16 @@ impl Situation {
 /// The mask has replaced the unit's file, so the advice that follows writes that again.
 pub(in crate::diagnosis) fn unmask(units: Vec<String>) -> Remedy {
     Remedy::new(Step::UnmaskUnits(units)).hint("then run provision status again, for the steps that restore the unit")
+}
+
+/// Without its own file, the server would start with the package's unit, and need a further restart.
+pub(super) fn restore_unit_file(observation: &Observation) -> Option<Remedy> {
+    let (drift, path) = (observation.drift()?, format!("{UNIT_DIR}/{SERVER_UNIT}"));
+    let has_changed = since_last_start(observation)?
+        .changes
+        .iter()
+        .any(|change| change.path == path);
+    (has_changed && drift.paths.contains(&path)).then(|| drift.cure())?
 }
 
 /// The cause and the remedy, if the server may not use its files.
