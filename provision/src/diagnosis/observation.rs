@@ -455,6 +455,9 @@ pub(crate) enum BackupAge {
 impl Observation {
     /// The report for a place that anybody can read. Neither it nor its findings name a key prefix.
     pub(crate) fn without_prefixes(mut self) -> Observation {
+        // The line about a slow request has its keys.
+        self.log_lines.clear();
+
         let mut refusals = Vec::from_iter(&mut self.refusals);
         let mut prefixes = Vec::new();
         let probes = self

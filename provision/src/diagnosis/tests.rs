@@ -1112,3 +1112,12 @@ fn stopped_server_is_not_started_against_a_known_obstacle() {
     let with_stray_file = advice(|host| host.obstacles.dirs_with_wrong_owner = vec!["/data".to_owned()]);
     assert_eq!(with_stray_file, "systemctl start holdfast");
 }
+
+#[test]
+fn public_report_has_no_log_lines() {
+    let observation = Observation {
+        log_lines: vec![r#"request stats: key:"/secret/name""#.to_owned()],
+        ..Observation::default()
+    };
+    assert!(!format!("{:?}", observation.without_prefixes()).contains("/secret/"));
+}
