@@ -206,7 +206,8 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     line.global.config_version = invocation.config_version();
     let output = Output::from_process(line.global.json);
     let command = || run_parsed(&invocation, &line, &arguments, &output);
-    let Some(window) = invocation.stall_window() else {
+    // A worker is this executable again, which in a unit test is the test harness.
+    let Some(window) = invocation.stall_window().filter(|_| !cfg!(test)) else {
         return command();
     };
     if !is_worker {
