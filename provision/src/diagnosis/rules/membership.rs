@@ -239,14 +239,24 @@ impl Situation {
         };
 
         let is_disabled = server.is_some_and(|server| !server.is_enabled);
+        let changes = observation.and_then(changes);
+        let start = |step| {
+            let start = Remedy::new(step).on(&[member]);
+            // Only a start shows whether the server works with the change.
+            if changes.is_some() {
+                start.after("check that change, and undo it if the start fails")
+            } else {
+                start
+            }
+        };
         let remedy = if needs_recovery {
             Remedy::new(self.recovery())
         } else if let Some(restore) = observation.and_then(restore_unit_file) {
             restore.on(&[member])
         } else if is_disabled && !self.is_outage() {
-            Remedy::new(Step::EnableServer).on(&[member])
+            start(Step::EnableServer)
         } else {
-            Remedy::new(self.start_server()).on(&[member])
+            start(self.start_server())
         };
         let finding = Finding::on(
             &member.name,
@@ -256,7 +266,7 @@ impl Situation {
             remedy,
         );
         let disabled = is_disabled.then(|| "its unit is disabled".to_owned());
-        finding.detail(Vec::from_iter(disabled.into_iter().chain(observation.and_then(changes))).join("; "))
+        finding.detail(Vec::from_iter(disabled.into_iter().chain(changes)).join("; "))
     }
 
     /// Every host has reported, and too few have data for a quorum.
