@@ -67,7 +67,8 @@ impl Situation {
                     (true, None) => repeat.note("on the machine with the cluster's file"),
                     (true, Some(_)) => repeat,
                 };
-                let remedy = repeat.or("to give the restore up, and continue with the newest data", recover);
+                let give_up = "to give the restore up (data that it has already replaced stays in member.removed-*)";
+                let remedy = repeat.or(give_up, recover);
                 ("the data may not be restored yet", remedy)
             }
             _ => (
