@@ -1,6 +1,7 @@
 //! What a member reports about the recent service of its clients, and about its links.
 
 use std::path::Path;
+use std::time::Duration;
 
 use certificates::TrustStore;
 use holdfast_tests::client::{CALL_TIMEOUT, Client};
@@ -9,6 +10,7 @@ use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::Product;
 use holdfast_tests::requests::get;
 use holdfast_tests::watch_session::{WatchSession, watch};
+use nix::sys::signal::Signal;
 use prerequisites::require;
 use proto::etcdserverpb::RangeRequest;
 use proto::holdfastpb::ConditionsResponse;
@@ -58,6 +60,18 @@ async fn requests_fail_only_through_a_fault_of_the_cluster() {
     }
     client.put("k", "v").await.expect_err("no quorum");
     assert_eq!(counts().await, (requests + 2, failed + 1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn time_in_which_the_server_does_not_run_is_reported() {
+    let cluster = PRODUCTION.cluster(&[Product::Holdfast; 3], &[]).await;
+    let (member, client) = (&cluster.members[0], cluster.members[0].client());
+    wait_for(&client, |reported| reported.traffic[0].seconds > 0).await;
+
+    member.signal(Signal::SIGSTOP);
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    member.signal(Signal::SIGCONT);
+    wait_for(&client, |reported| reported.traffic[0].paused_millis >= 1000).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,13 +1,14 @@
 //! Whether the host's firewall admits clients and members. The kernel's rules decide if they certainly close a port. They
 //! seldom show that for firewalld and ufw, so those are asked too, which also gives the command that opens the port.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use provision_base::subprocess::Subprocess;
 
 use crate::config::{Cluster, HttpUrl, Spec, TlsMode};
-use crate::host::network::admission::{Admission, Filter, admission};
+use crate::host::network::admission::{Filter, Filters};
 use crate::pki::{CertDir, SIGNER_PORT};
 
 const UFW_SETTINGS: &str = "/etc/ufw/ufw.conf";
@@ -57,14 +58,13 @@ pub(crate) fn firewall(spec: &Spec) -> Firewall {
         return managed;
     }
 
-    let ports = Vec::from_iter(ports);
-    let closure = |(port, admission): (&u16, Admission)| match admission {
+    let of_host = LazyCell::new(Filters::read);
+    let closure = |port: u16| match of_host.blocking_all(&[port], None)? {
         // The signer has its own unit.
-        Admission::No(Filter::Unit) if *port == SIGNER_PORT => None,
-        Admission::No(filter) => Some((filter, *port)),
-        Admission::Yes | Admission::Unknown => None,
+        Filter::Unit if port == SIGNER_PORT => None,
+        filter => Some((filter, port)),
     };
-    let (filters, closed): (Vec<_>, Vec<_>) = ports.iter().zip(admission(&ports)).filter_map(closure).unzip();
+    let (filters, closed): (Vec<_>, Vec<_>) = ports.into_iter().filter_map(closure).unzip();
     filters
         .first()
         .map_or(managed, |filter| Firewall::Closed(*filter, closed))

@@ -88,6 +88,17 @@ pub(crate) struct Access {
     pub(crate) endpoint_error: Option<String>,
     /// The client port and what closes it, if certainly no other host can connect.
     pub(crate) closed_port: Option<(u16, Filter)>,
+    pub(crate) blocked_clients: Vec<BlockedClient>,
+}
+
+/// A client that could not connect again from any address that it has used.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct BlockedClient {
+    /// The name in its certificate.
+    pub(crate) name: String,
+    /// One of those addresses, and what blocks it.
+    pub(crate) address: IpAddr,
+    pub(crate) filter: Filter,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

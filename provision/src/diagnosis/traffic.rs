@@ -15,6 +15,11 @@ pub(crate) struct RecentTraffic {
     pub(crate) slow: u64,
     pub(crate) failed: u64,
     pub(crate) peers: Vec<PeerTraffic>,
+    /// The TCP segments that it has sent to clients on other hosts.
+    pub(crate) client_segments: u64,
+    pub(crate) client_retransmitted: u64,
+    /// The time in which its process did not run.
+    pub(crate) paused_millis: u64,
 }
 
 /// The TCP segments that a member has sent to another.
@@ -52,6 +57,9 @@ impl From<&holdfastpb::RecentTraffic> for RecentTraffic {
             slow: traffic.slow,
             failed: traffic.failed,
             peers: peers.collect(),
+            client_segments: traffic.client_segments,
+            client_retransmitted: traffic.client_retransmitted,
+            paused_millis: traffic.paused_millis,
         }
     }
 }
@@ -84,12 +92,21 @@ impl RecentTraffic {
     }
 
     pub(crate) fn describe_link(&self, peer: &PeerTraffic, name: &str) -> String {
-        format!(
-            "retransmitted {} of {} segments to {name} in {}",
-            peer.retransmitted,
-            peer.segments,
-            span(self.seconds)
-        )
+        self.describe_segments(peer.retransmitted, peer.segments, name)
+    }
+
+    pub(crate) fn describe_client_links(&self) -> String {
+        self.describe_segments(self.client_retransmitted, self.client_segments, "its clients")
+    }
+
+    fn describe_segments(&self, retransmitted: u64, segments: u64, receiver: &str) -> String {
+        let period = span(self.seconds);
+        format!("retransmitted {retransmitted} of {segments} segments to {receiver} in {period}")
+    }
+
+    pub(crate) fn describe_pauses(&self) -> String {
+        let paused = span(self.paused_millis / 1000);
+        format!("did not run for {paused} in {}", span(self.seconds))
     }
 }
 

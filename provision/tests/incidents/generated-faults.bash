@@ -80,19 +80,22 @@ cause_degradation() {
     GENERATOR=$(cksum <<<"$1" | cut -d ' ' -f 1)
     start_writer
     wait_for_writes 10
-    pick loss lockout starvation slow_disk
+    pick loss loss lockout lockout lockout upstream_lockout starvation slow_disk
     case $PICKED in
     loss)
-        pick 40 50 60
+        pick 30 40 50 60
         note_fault "drop $PICKED % of the packets to db-3"
         firewall db-3 "numgen random mod 100 < $PICKED drop"
         person_can open_firewall db-3
         ;;
-    lockout)
-        pick drop reject
-        note_fault "$PICKED the packets to the client port of db-3"
-        block_port 2379 "$PICKED" db-3
-        person_can open_firewall db-3
+    lockout) lockout_fault db-3 ;;
+    upstream_lockout)
+        # Without nft, the hosts cannot see the rule, as with a firewall of the network. Only the silence shows.
+        sleep "$STEADY_SECONDS"
+        note_fault "drop the packets to the client port outside ${NODES[*]}"
+        block_port 2379 drop "${NODES[@]}"
+        person_can open_firewall "${NODES[@]}"
+        sleep "$((SILENT_SECONDS - NOTICE_SECONDS))"
         ;;
     starvation)
         note_fault "let the server of db-3 run for a tenth of the time"
@@ -103,6 +106,29 @@ cause_degradation() {
         alternate "fsfreeze --freeze $WORK/db-3$DATA" "thaw_disks db-3"
         ;;
     esac
+}
+
+# lockout_fault NODE: the host itself keeps the application out, which runs at the address of the bridge.
+lockout_fault() {
+    local application=$NETWORK.254
+    install_nft "$1"
+    pick drop reject source answers route
+    note_fault "lock the application out of $1 ($PICKED)"
+    case $PICKED in
+    drop | reject) block_port 2379 "$PICKED" "$1" ;;
+    source) firewall "$1" "ip saddr != $NETWORK.1-$NETWORK.200 tcp dport 2379 drop" ;;
+    answers)
+        in_network "$1" nft "add table inet incident
+            add chain inet incident output { type filter hook output priority 0; }
+            add rule inet incident output oifname host0 tcp sport 2379 drop"
+        ;;
+    route)
+        in_network "$1" ip route add blackhole "$application"
+        person_can in_network "$1" ip route delete blackhole "$application"
+        return
+        ;;
+    esac
+    person_can open_firewall "$1"
 }
 
 # alternate HINDER RELEASE: runs these commands in turns, until a person ends that.
@@ -298,9 +324,10 @@ unit_fault() {
         on "$1" systemctl disable holdfast || true
         ;;
     limit)
-        pick /etc/systemd/system/holdfast.service.d /etc/systemd/system/service.d /run/systemd/system/holdfast.service.d
+        pick /etc/systemd/system/holdfast.service.d{,,} /etc/systemd/system/service.d /run/systemd/system/holdfast.service.d
         dir=$PICKED
-        pick LimitAS=4G LimitNOFILE=16 User=nobody
+        pick LimitAS=4G LimitNOFILE=16 User=nobody EnvironmentFile=/etc/missing.env ExecStartPre=/bin/false \
+            "InaccessiblePaths=$DATA" WorkingDirectory=/missing
         # Other services would fail too.
         [ "$dir" != /etc/systemd/system/service.d ] || PICKED=LimitAS=4G
         note_fault "set $PICKED in $dir on $1"

@@ -41,6 +41,8 @@ use super::{BoxError, Distrust};
 use crate::rpc::response_memory::{MemoryPermit, detect_slow_reader};
 use crate::sys::clock;
 use crate::sys::memory_budget::MemoryBudget;
+use crate::telemetry::recent_traffic::SegmentCounts;
+use crate::telemetry::served_users::UserFlags;
 
 /// Maximum size of the headers of a request. The largest headers are authentication tokens.
 const HEADER_BYTES_MAX: u32 = 64 << 10;
@@ -120,12 +122,13 @@ pub(super) fn calls_runtime(workers: Option<&ConnectionWorkers>) -> Handle {
 }
 
 /// Accepts connections and serves each in its own task until `shutdown` completes. Then waits for the connection tasks,
-/// and aborts any task that takes too long.
+/// and aborts any task that takes too long. Only a listener for clients has `client_segments`.
 pub(crate) async fn accept_all<H, R, B>(
     listener_config: ListenerConfig,
     shutdown: impl Future<Output = ()>,
     handle: H,
     unary: Option<FastPath>,
+    client_segments: Option<Arc<SegmentCounts>>,
 ) where
     H: Fn(Request<RequestBody>) -> R + Clone + Send + 'static,
     R: Future<Output = Response<B>> + Send + 'static,
@@ -191,6 +194,7 @@ pub(crate) async fn accept_all<H, R, B>(
             request_memory: slots.request_memory(),
             refuses_http2,
             monitor: Arc::default(),
+            client_segments: client_segments.clone(),
         };
         let served = serve_socket(stream, context, limits, handle.clone(), unary.clone());
         tasks.spawn(async move {
@@ -230,6 +234,7 @@ struct HandshakeContext {
     workers: Option<ConnectionWorkers>,
     refuses_http2: bool,
     monitor: Arc<ConnectionMonitor>,
+    client_segments: Option<Arc<SegmentCounts>>,
 }
 
 impl HandshakeContext {
@@ -249,7 +254,10 @@ impl HandshakeContext {
         self.workers.as_ref().filter(|it| (it.selects)(first_bytes))
     }
 
-    fn accepted(self, certificate: Option<ClientCertificate>) -> ConnectionContext {
+    fn accepted(self, certificate: Option<ClientCertificate>, user: Option<Arc<UserFlags>>) -> ConnectionContext {
+        if self.client_segments.is_some() {
+            self.monitor.identify(Remote::Client(user));
+        }
         ConnectionContext {
             request_memory: self.request_memory,
             stop: self.stop,
@@ -291,7 +299,8 @@ async fn serve_socket<H, R, B>(
     B::Error: Into<BoxError>,
 {
     let refuses_http2 = context.refuses_http2;
-    let mut stream = SniffedStream::new(MonitoredConnection::new(stream, context.monitor.clone()));
+    let monitored = MonitoredConnection::new(stream, context.monitor.clone(), context.client_segments.clone());
+    let mut stream = SniffedStream::new(monitored);
     let tls = match context.encryption.clone() {
         Encryption::Off => None,
         Encryption::Required(tls) => Some(tls),
@@ -306,7 +315,7 @@ async fn serve_socket<H, R, B>(
                 return close_gracefully(stream).await;
             }
             let slot = assign_worker(context.workers_for(stream.first_bytes()), stream.get_mut());
-            let accepted = context.accepted(None);
+            let accepted = context.accepted(None, None);
             let served = serve_connection(stream, limits, accepted, handle, unary);
             run_on_worker(slot, Box::pin(served)).await;
         }
@@ -355,12 +364,10 @@ async fn serve_socket<H, R, B>(
     let workers = context.workers_for(stream.first_bytes());
     let (encrypted, _) = stream.get_mut().get_mut();
     let slot = assign_worker(workers, encrypted.get_mut());
-    if let Some(user) = tls.connect_user(certificate.as_ref()) {
-        context.monitor.identify(Remote::User(user));
-    }
+    let user = tls.connect_user(certificate.as_ref());
     let (stop, own_stop) = watch::channel(false);
     let mut listener_stop = std::mem::replace(&mut context.stop, own_stop);
-    let accepted = context.accepted(certificate);
+    let accepted = context.accepted(certificate, user);
     let served = serve_connection(stream, limits, accepted, handle, unary);
     let mut served = pin!(run_on_worker(slot, Box::pin(served)));
     tokio::select! {

@@ -1,4 +1,4 @@
-//! Reports whether the user of a connection is served, or how many segments to a member are retransmitted.
+//! Reports whether the user of a connection is served, and how many segments to a client or a member are retransmitted.
 
 use std::io;
 use std::pin::Pin;
@@ -16,18 +16,22 @@ use crate::sys::tcp_info::{self, TcpInfo};
 use crate::telemetry::recent_traffic::SegmentCounts;
 use crate::telemetry::served_users::{PAUSE_MAX, UserFlags};
 
-/// How often the socket of a user is examined. There can be tens of thousands.
+/// How often the socket of a client is examined. There can be tens of thousands.
 const USER_INTERVAL: Duration = Duration::from_secs(15);
 const _: () = assert!(2 * USER_INTERVAL.as_secs() <= PAUSE_MAX.as_secs());
 /// Likewise for the two streams to a member.
 const PEER_INTERVAL: Duration = Duration::from_secs(1);
 /// A host that has been silent for longer has not acknowledged a keepalive probe.
 const SILENCE_MAX: Duration = Duration::from_secs(KEEPALIVE_SECONDS as u64 * 3 / 2);
+/// Retransmissions count only beside such a wait, which is just below Linux's shortest timeout. On a healthy network, a
+/// delayed acknowledgement causes needless ones within milliseconds (tail loss probes).
+const HARMFUL_WAIT: Duration = Duration::from_millis(190);
 
 /// The other end of a connection.
 #[derive(Debug)]
 pub(crate) enum Remote {
-    User(Arc<UserFlags>),
+    /// With the flags of its user, if it has a certificate.
+    Client(Option<Arc<UserFlags>>),
     Peer(Arc<SegmentCounts>),
 }
 
@@ -45,7 +49,7 @@ impl ConnectionMonitor {
     }
 
     pub(super) fn mark_served(&self) {
-        if let Some(Remote::User(user)) = self.remote.get() {
+        if let Some(Remote::Client(Some(user))) = self.remote.get() {
             user.mark_served();
         }
     }
@@ -72,14 +76,21 @@ impl Drop for OpenCall {
 pub(super) struct MonitoredConnection {
     pub(super) connection: Connection,
     monitor: Arc<ConnectionMonitor>,
+    /// Where its segments are counted, if it is a client's connection from another host. A failed handshake counts too.
+    client_segments: Option<Arc<SegmentCounts>>,
     /// Runs on the runtime of the first read after [`ConnectionMonitor::identify`].
     timer: Option<Pin<Box<Sleep>>>,
     reported: TcpInfo,
 }
 
 impl MonitoredConnection {
-    pub(super) fn new(connection: Connection, monitor: Arc<ConnectionMonitor>) -> MonitoredConnection {
+    pub(super) fn new(
+        connection: Connection,
+        monitor: Arc<ConnectionMonitor>,
+        client_segments: Option<Arc<SegmentCounts>>,
+    ) -> MonitoredConnection {
         MonitoredConnection {
+            client_segments: client_segments.filter(|_| is_from_other_host(&connection)),
             connection,
             monitor,
             timer: None,
@@ -90,7 +101,7 @@ impl MonitoredConnection {
     fn poll_timer(&mut self, context: &mut Context<'_>) {
         let interval = match self.monitor.remote.get() {
             None => return,
-            Some(Remote::User(_)) => USER_INTERVAL,
+            Some(Remote::Client(_)) => USER_INTERVAL,
             Some(Remote::Peer(_)) => PEER_INTERVAL,
         };
         loop {
@@ -104,23 +115,61 @@ impl MonitoredConnection {
     }
 
     fn report(&mut self) {
-        let info = match &self.connection {
-            Either::Left(socket) => tcp_info::read(socket),
-            Either::Right(_) => None,
+        let info = self.count_segments();
+        let Some(Remote::Client(Some(user))) = self.monitor.remote.get() else {
+            return;
         };
-        match (self.monitor.remote.get(), info) {
-            (Some(Remote::User(user)), Some(info)) if info.silence > SILENCE_MAX => user.mark_connection_lost(),
-            (Some(Remote::User(user)), _) if self.monitor.open_calls.load(Ordering::Relaxed) > 0 => user.mark_served(),
-            (Some(Remote::Peer(counts)), Some(info)) => {
-                let before = std::mem::replace(&mut self.reported, info);
-                counts.add(
-                    info.segments.wrapping_sub(before.segments),
-                    info.retransmitted.wrapping_sub(before.retransmitted),
-                );
-            }
-            _ => {}
+        if info.is_some_and(|info| info.silence > SILENCE_MAX) {
+            user.mark_connection_lost();
+        } else if self.monitor.open_calls.load(Ordering::Relaxed) > 0 {
+            user.mark_served();
         }
     }
+
+    /// Counts the segments since the last call, and returns the statistics of the socket.
+    fn count_segments(&mut self) -> Option<TcpInfo> {
+        let Either::Left(socket) = &self.connection else {
+            return None;
+        };
+        let mut info = tcp_info::read(socket)?;
+        info.retransmitted = info.retransmitted.max(self.reported.retransmitted);
+        let before = std::mem::replace(&mut self.reported, info);
+
+        let counts = match self.monitor.remote.get() {
+            Some(Remote::Peer(counts)) => Some(counts),
+            Some(Remote::Client(_)) | None => self.client_segments.as_ref(),
+        };
+        if let Some(counts) = counts {
+            let has_waited = info.busy.saturating_sub(before.busy) >= HARMFUL_WAIT;
+            let retransmitted = if has_waited {
+                info.retransmitted - before.retransmitted
+            } else {
+                0
+            };
+            counts.add(info.segments.wrapping_sub(before.segments), retransmitted);
+        }
+        Some(info)
+    }
+}
+
+/// Many clients close their connection before its first examination.
+impl Drop for MonitoredConnection {
+    fn drop(&mut self) {
+        if self.client_segments.is_some() {
+            self.count_segments();
+        }
+    }
+}
+
+/// The loopback interface loses nothing, so its segments would only hide the losses of the network.
+fn is_from_other_host(connection: &Connection) -> bool {
+    let Either::Left(socket) = connection else {
+        return false;
+    };
+    let (Ok(local), Ok(remote)) = (socket.local_addr(), socket.peer_addr()) else {
+        return false;
+    };
+    remote.ip() != local.ip() && !remote.ip().to_canonical().is_loopback()
 }
 
 impl AsyncRead for MonitoredConnection {

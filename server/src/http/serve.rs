@@ -95,6 +95,7 @@ pub(crate) async fn serve<G, B>(
             }),
         });
     let calls = calls_runtime(listener_config.workers.as_ref());
+    let segments = provider.metrics().traffic.client_segments.clone();
     let handle = move |request: Request<RequestBody>| {
         if !gateway::waits_indefinitely(&request) {
             HalfClose::allow(&request);
@@ -102,7 +103,7 @@ pub(crate) async fn serve<G, B>(
         let (grpc, provider, policy) = (grpc.clone(), provider.clone(), policy.clone());
         client_request(grpc, provider, policy, calls.clone(), request)
     };
-    accept_all(listener_config, shutdown, handle, unary).await;
+    accept_all(listener_config, shutdown, handle, unary, Some(segments)).await;
 }
 
 /// Serves only metrics and health checks until `shutdown` completes.
@@ -116,7 +117,7 @@ pub(crate) async fn serve_metrics(
         let provider = provider.clone();
         async move { page::<Full<Bytes>>(&*provider, ListenerKind::Monitoring, &request).await }
     };
-    accept_all(listener_config, shutdown, handle, None).await;
+    accept_all(listener_config, shutdown, handle, None, None).await;
 }
 
 async fn client_request<G, B>(

@@ -66,7 +66,7 @@ pub(crate) async fn serve(listener_config: ListenerConfig, transport: Transport,
             response
         })
     };
-    accept_all(listener_config, shutdown, handle, None).await;
+    accept_all(listener_config, shutdown, handle, None, None).await;
 }
 
 async fn route(transport: Transport, request: Request<RequestBody>) -> Response<BoxBody> {

@@ -330,7 +330,13 @@ async fn open_sockets<U: Deref<Target = Address>>(
         }
         notify.error(&format!("cannot listen on {urls} yet: {error}"));
         notify.extend_timeout(pause + START_EXTENSION);
-        tracing::warn!(address = urls, %error, retry = ?pause, "cannot listen yet; trying again");
+
+        // `systemctl start` waits meanwhile, and the unit does not fail, so this is its only line of priority `err`.
+        if pause == ADDRESS_PAUSE {
+            tracing::error!(address = urls, %error, retry = ?pause, "cannot listen yet; trying again");
+        } else {
+            tracing::warn!(address = urls, %error, retry = ?pause, "cannot listen yet; trying again");
+        }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(ADDRESS_PAUSE_MAX);
     }

@@ -8,17 +8,20 @@ use nix::sys::socket::getsockopt;
 use nix::{getsockopt_impl, libc, sockopt_impl};
 
 /// The positions of fields in `struct tcp_info`, in words of four bytes. Linux only appends fields.
+const STATE_BYTES: usize = 0;
 const LAST_DATA_RECV: usize = 13;
 const LAST_ACK_RECV: usize = 14;
 const TOTAL_RETRANS: usize = 25;
 const DATA_SEGS_OUT: usize = 39;
+/// It has two words.
+const BUSY_TIME: usize = 42;
 
 sockopt_impl!(
     TcpInfoWords,
     GetOnly,
     libc::IPPROTO_TCP,
     libc::TCP_INFO,
-    [u32; DATA_SEGS_OUT + 1]
+    [u32; BUSY_TIME + 2]
 );
 
 static IS_SUPPORTED: AtomicBool = AtomicBool::new(true);
@@ -27,7 +30,10 @@ static IS_SUPPORTED: AtomicBool = AtomicBool::new(true);
 pub(crate) struct TcpInfo {
     /// The segments with data that were sent, including retransmissions. The number wraps.
     pub(crate) segments: u32,
+    /// Without those of a segment that is still unacknowledged: its receiver may be gone, which is no fault of the network.
     pub(crate) retransmitted: u32,
+    /// For how long data has been waiting for its acknowledgement, in total.
+    pub(crate) busy: Duration,
     /// The time since the other host has sent data or an acknowledgement, such as that of a keepalive probe.
     pub(crate) silence: Duration,
 }
@@ -46,9 +52,13 @@ pub(crate) fn read(socket: &impl AsFd) -> Option<TcpInfo> {
         return None;
     };
     let words = words.ok()?;
+    let [_state, _congestion_state, unacknowledged, _probes] = words[STATE_BYTES].to_ne_bytes();
+    let busy = [words[BUSY_TIME], words[BUSY_TIME + 1]].map(u32::to_ne_bytes);
+    let busy_micros = u64::from_ne_bytes(busy.as_flattened().try_into().expect("two words"));
     Some(TcpInfo {
+        busy: Duration::from_micros(busy_micros),
         segments: words[DATA_SEGS_OUT],
-        retransmitted: words[TOTAL_RETRANS],
+        retransmitted: words[TOTAL_RETRANS].saturating_sub(unacknowledged.into()),
         silence: Duration::from_millis(words[LAST_DATA_RECV].min(words[LAST_ACK_RECV]).into()),
     })
 }

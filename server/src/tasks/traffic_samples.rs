@@ -19,6 +19,10 @@ use crate::telemetry::served_users::PAUSE_MAX;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const _: () = assert!(4 * INTERVAL.as_secs() <= PAUSE_MAX.as_secs());
+/// The lateness of a timer with this period shows for how long the process has not run.
+const TICK: Duration = Duration::from_millis(500);
+/// A busy machine can delay a timer by this much without harm to the clients.
+const LATENESS_MAX: Duration = Duration::from_millis(250);
 
 type Breaks = BTreeMap<String, u64>;
 
@@ -30,14 +34,24 @@ pub(crate) async fn run(member: &LocalMember, data_dir: &Path) {
 
 pub(crate) fn current_sample(member: &LocalMember) -> Sample {
     let outcomes = &member.metrics.requests.outcomes;
-    Sample::new(clock::monotonic(), outcomes, member.transport.peer_traffic())
+    let peers = member.transport.peer_traffic();
+    member.metrics.traffic.take(clock::monotonic(), outcomes, peers)
 }
 
 async fn take_samples(member: &LocalMember) {
     loop {
         member.metrics.traffic.push(current_sample(member));
         member.metrics.served_users.sample(clock::monotonic());
-        tokio::time::sleep(INTERVAL).await;
+
+        let next_sample = clock::monotonic() + INTERVAL;
+        while clock::monotonic() < next_sample {
+            let due = clock::monotonic() + TICK;
+            tokio::time::sleep(TICK).await;
+            let lateness = clock::monotonic().saturating_duration_since(due);
+            if lateness > LATENESS_MAX {
+                member.metrics.traffic.add_pause(lateness);
+            }
+        }
     }
 }
 

@@ -1,8 +1,11 @@
-//! The slow and failed requests and the retransmissions of the last minutes, as differences between samples of counters.
+//! The slow and failed requests, the retransmissions and the pauses of the last minutes, as differences between samples of
+//! counters.
+//!
+//! The duration of a request begins when the server reads it. The retransmissions and the pauses show a delay before that.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use proto::holdfastpb::{PeerTraffic, RecentTraffic};
@@ -60,7 +63,7 @@ fn should_be_quick(call: &CompletedCall<'_>) -> bool {
     }
 }
 
-/// The TCP segments of all streams to one member.
+/// The TCP segments of all streams to one member, or of all connections of clients.
 #[derive(Debug, Default)]
 pub(crate) struct SegmentCounts {
     sent: AtomicU64,
@@ -73,12 +76,19 @@ impl SegmentCounts {
         self.retransmitted.fetch_add(retransmitted.into(), Ordering::Relaxed);
     }
 
+    /// The segments that were sent, and the retransmissions.
+    fn get(&self) -> (u64, u64) {
+        let retransmitted = self.retransmitted.load(Ordering::Relaxed);
+        (self.sent.load(Ordering::Relaxed), retransmitted)
+    }
+
     /// The counts since the member `member_id` was added.
     pub(crate) fn totals(&self, member_id: u64) -> PeerTraffic {
+        let (segments, retransmitted) = self.get();
         PeerTraffic {
             member_id,
-            retransmitted: self.retransmitted.load(Ordering::Relaxed),
-            segments: self.sent.load(Ordering::Relaxed),
+            segments,
+            retransmitted,
         }
     }
 }
@@ -91,19 +101,12 @@ pub(crate) struct Sample {
     slow: u64,
     failed: u64,
     peers: BTreeMap<u64, PeerTraffic>,
+    client_segments: u64,
+    client_retransmitted: u64,
+    paused_millis: u64,
 }
 
 impl Sample {
-    pub(crate) fn new(at: Instant, outcomes: &RequestOutcomes, peers: Vec<PeerTraffic>) -> Sample {
-        Sample {
-            at,
-            slow: outcomes.slow.get(),
-            failed: outcomes.failed.get(),
-            requests: outcomes.all.get(),
-            peers: peers.into_iter().map(|peer| (peer.member_id, peer)).collect(),
-        }
-    }
-
     fn since(&self, earlier: &Sample) -> RecentTraffic {
         let peers = self.peers.values().map(|peer| {
             let before = earlier.peers.get(&peer.member_id).copied().unwrap_or_default();
@@ -119,15 +122,41 @@ impl Sample {
             slow: self.slow.saturating_sub(earlier.slow),
             failed: self.failed.saturating_sub(earlier.failed),
             peers: peers.collect(),
+            client_segments: self.client_segments.saturating_sub(earlier.client_segments),
+            client_retransmitted: self.client_retransmitted.saturating_sub(earlier.client_retransmitted),
+            paused_millis: self.paused_millis.saturating_sub(earlier.paused_millis),
         }
     }
 }
 
-/// The samples of the longest period, the oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct TrafficSamples(Mutex<VecDeque<Sample>>);
+pub(crate) struct TrafficSamples {
+    pub(crate) client_segments: Arc<SegmentCounts>,
+    paused_millis: AtomicU64,
+    /// Those of the longest period, the oldest first.
+    samples: Mutex<VecDeque<Sample>>,
+}
 
 impl TrafficSamples {
+    pub(crate) fn add_pause(&self, pause: Duration) {
+        let millis = u64::try_from(pause.as_millis()).unwrap_or(u64::MAX);
+        self.paused_millis.fetch_add(millis, Ordering::Relaxed);
+    }
+
+    pub(crate) fn take(&self, at: Instant, outcomes: &RequestOutcomes, peers: Vec<PeerTraffic>) -> Sample {
+        let (client_segments, client_retransmitted) = self.client_segments.get();
+        Sample {
+            at,
+            slow: outcomes.slow.get(),
+            failed: outcomes.failed.get(),
+            requests: outcomes.all.get(),
+            peers: peers.into_iter().map(|peer| (peer.member_id, peer)).collect(),
+            client_segments,
+            client_retransmitted,
+            paused_millis: self.paused_millis.load(Ordering::Relaxed),
+        }
+    }
+
     pub(crate) fn push(&self, sample: Sample) {
         let mut samples = self.samples();
         samples.retain(|earlier| earlier.at + PERIODS[0] >= sample.at);
@@ -145,7 +174,7 @@ impl TrafficSamples {
     }
 
     fn samples(&self) -> MutexGuard<'_, VecDeque<Sample>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -198,7 +227,7 @@ mod tests {
         let (samples, outcomes, segments) = <(TrafficSamples, RequestOutcomes, SegmentCounts)>::default();
         let started = clock::monotonic();
         let sample = |second| {
-            Sample::new(
+            samples.take(
                 started + Duration::from_secs(second),
                 &outcomes,
                 vec![segments.totals(7)],
@@ -208,12 +237,19 @@ mod tests {
             samples.push(sample(second));
             outcomes.failed.inc();
             segments.add(10, 2);
+            samples.client_segments.add(10, 3);
+            samples.add_pause(Duration::from_millis(400));
         }
         let report = samples.report(&sample(1000));
         let counts = report
             .iter()
             .map(|period| (period.seconds, period.failed, period.peers[0].retransmitted));
         assert_eq!(Vec::from_iter(counts), [(300, 300, 600), (20, 20, 40)]);
+        let short = &report[1];
+        assert_eq!(
+            (short.client_segments, short.client_retransmitted, short.paused_millis),
+            (200, 60, 8000)
+        );
         assert_eq!(samples.samples().len(), 301);
     }
 }

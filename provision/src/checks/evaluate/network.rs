@@ -49,7 +49,8 @@ pub(super) fn firewall(measured: &Measurements) -> Finding {
         Firewall::Closed(filter, ports) => {
             let ports = Vec::from_iter(ports.iter().map(u16::to_string)).join(", ");
             let value = format!("{} closes {ports}", filter.name());
-            return Finding::new(id, Verdict::Warn, value, THRESHOLD).advice(format!("{} to them", filter.action()));
+            return Finding::new(id, Verdict::Warn, value, THRESHOLD)
+                .advice(format!("{} to them", filter.action("other hosts")));
         }
         Firewall::Unreadable(manager) => {
             let why = format!("{} does not list its rules", manager.name());

@@ -1,8 +1,10 @@
 //! Gathers the evidence for the claims behind "Healthy".
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::Duration;
 
-use proto::holdfastpb::ClientCertificate;
+use proto::holdfastpb::{ClientCertificate, ClientIssuer};
 
 use super::{ACCEPT_TIMEOUT, TIMEOUT};
 use crate::applications::{ManagedUser, single_host};
@@ -12,12 +14,12 @@ use crate::clock;
 use crate::cluster_file::history::{self, History};
 use crate::command::CommandError;
 use crate::config::{ClientEntry, Host, HttpUrl, Spec};
-use crate::diagnosis::evidence::{Access, Verdict};
+use crate::diagnosis::evidence::{Access, BlockedClient, Verdict};
 use crate::diagnosis::observation::Observed;
 use crate::diagnosis::rules::CRASH_WINDOW;
 use crate::host::files::lock;
 use crate::host::network::addresses::{missing_address, own_addresses};
-use crate::host::network::admission::{Admission, Filter, admission};
+use crate::host::network::admission::{Filter, Filters};
 use crate::host::records::state_file;
 use crate::host::{HostError, systemd};
 use crate::paths::{self, SERVER_UNIT};
@@ -113,9 +115,26 @@ fn is_unavailable(error: &MemberError) -> bool {
 }
 
 fn access(spec: &Spec, client: &mut MemberClient, deployed: Option<Vec<ManagedUser>>) -> Result<Access, CommandError> {
-    let seen = client.conditions()?.certificates;
+    let conditions = client.conditions()?;
+    let seen = conditions.certificates;
+    let for_others = spec.listen.client.iter().filter(|url| !url.is_loopback());
+    let ports = Vec::from_iter(for_others.map(HttpUrl::port));
+    let (closed_port, blocked_clients) = if ports.is_empty() {
+        (None, Vec::new())
+    } else {
+        let (filters, own) = (Filters::read(), own_addresses()?);
+        let closed = filters.blocking_all(&ports, None).map(|filter| (ports[0], filter));
+        (
+            closed.filter(|_| !has_only_local_applications(spec, &seen, &own)),
+            blocked_clients(&conditions.clients, |address| {
+                let is_local = own.contains(&address) || address.is_loopback();
+                (!is_local).then(|| filters.blocking_all(&ports, Some(address)))?
+            }),
+        )
+    };
     Ok(Access {
-        closed_port: closed_port(spec, &seen),
+        closed_port,
+        blocked_clients,
         state: client.access()?,
         connecting: seen.into_iter().map(|certificate| certificate.name).collect(),
         configured: spec.clients.iter().map(ClientEntry::user).collect(),
@@ -128,25 +147,36 @@ fn access(spec: &Spec, client: &mut MemberClient, deployed: Option<Vec<ManagedUs
     })
 }
 
-/// A store whose applications all run on its own host needs no open port.
-fn closed_port(spec: &Spec, seen: &[ClientCertificate]) -> Option<(u16, Filter)> {
-    let for_others = spec.listen.client.iter().filter(|url| !url.is_loopback());
-    let ports = Vec::from_iter(for_others.map(HttpUrl::port));
-    let filter = |admission| match admission {
-        Admission::No(filter) => Some(filter),
-        Admission::Yes | Admission::Unknown => None,
-    };
-    let filters: Vec<Filter> = admission(&ports).into_iter().map(filter).collect::<Option<_>>()?;
-    let closed = (*ports.first()?, *filters.first()?);
-
-    let own = own_addresses().ok()?;
+/// Such a store needs no open port.
+fn has_only_local_applications(spec: &Spec, seen: &[ClientCertificate], own: &BTreeSet<IpAddr>) -> bool {
     let is_local = |certificate: &ClientCertificate| certificate.address.parse().is_ok_and(|from| own.contains(&from));
     let has_connected = |client: &ClientEntry| seen.iter().any(|certificate| certificate.name == client.name);
 
     // One of the names is that of provision itself.
     let has_applications = seen.iter().any(|certificate| certificate.name != seen[0].name);
-    let are_all_local = has_applications && spec.clients.iter().all(has_connected) && seen.iter().all(is_local);
-    (!are_all_local).then_some(closed)
+    has_applications && spec.clients.iter().all(has_connected) && seen.iter().all(is_local)
+}
+
+/// The clients for each of whose addresses `blocking` finds a filter.
+fn blocked_clients(seen: &[ClientIssuer], blocking: impl Fn(IpAddr) -> Option<Filter>) -> Vec<BlockedClient> {
+    let mut addresses: BTreeMap<&str, Vec<Option<IpAddr>>> = BTreeMap::new();
+    for client in seen {
+        let of_name = addresses.entry(&client.name).or_default();
+        of_name.push(client.address.parse().ok());
+    }
+
+    // Many applications may share a host, and a ruleset may have thousands of rules.
+    let mut known = BTreeMap::new();
+    let mut judge = |address: Option<IpAddr>| {
+        let address = address?;
+        Some((address, (*known.entry(address).or_insert_with(|| blocking(address)))?))
+    };
+    let blocked = addresses.into_iter().filter_map(|(name, addresses)| {
+        let all: Vec<_> = addresses.into_iter().map(&mut judge).collect::<Option<_>>()?;
+        let (name, (address, filter)) = (name.to_owned(), *all.first()?);
+        Some(BlockedClient { name, address, filter })
+    });
+    blocked.collect()
 }
 
 /// An endpoint that is no address of this host may be that of a NAT gateway, which only other hosts can reach.
@@ -164,4 +194,27 @@ fn endpoint_error(spec: &Spec) -> Option<String> {
     };
     let error = MemberClient::connect_for_probe(&MemberAddress::new(spec, url), timeouts).err()?;
     Some(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_is_blocked_only_if_all_its_addresses_are() {
+        let seen = [
+            ("blocked", "10.0.0.1"),
+            ("moved", "10.0.0.1"),
+            ("moved", "10.0.0.2"),
+            ("on-a-unix-socket", ""),
+        ];
+        let seen = seen.map(|(name, address)| ClientIssuer {
+            name: name.to_owned(),
+            address: address.to_owned(),
+            ..ClientIssuer::default()
+        });
+        let blocking = |address| (address == IpAddr::from([10, 0, 0, 1])).then_some(Filter::Route);
+        let names = blocked_clients(&seen, blocking).into_iter().map(|client| client.name);
+        assert_eq!(Vec::from_iter(names), ["blocked"]);
+    }
 }

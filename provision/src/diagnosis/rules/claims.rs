@@ -344,7 +344,7 @@ impl Situation {
 
     fn closed_port(&self, member: &Member, evidence: &Evidence) -> Option<Finding> {
         let (port, filter) = evidence.access.as_ref().ok()?.closed_port?;
-        let mut remedy = self.check_again_after(format!("{} to the port {port}", filter.action()));
+        let mut remedy = self.check_again_after(format!("{} to the port {port}", filter.action("other hosts")));
         if self.members.len() == 1 {
             remedy = remedy.hint("if all applications run on this host, set listen.client to a loopback address");
         }

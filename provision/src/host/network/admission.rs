@@ -1,7 +1,9 @@
-//! Whether the kernel lets a new connection from another host reach the server. A probe from this host cannot show that,
-//! because it arrives on the loopback interface.
+//! Whether the kernel lets another host open a connection to the server. A probe from this host cannot show that, because it
+//! arrives on the loopback interface.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -12,27 +14,19 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::addresses::network_addresses;
-use super::ruleset::{self, Packet, Possible};
+use super::ruleset::{self, Hook, Packet, Possible};
 use crate::host::systemd::{self, property};
 use crate::paths::SERVER_UNIT;
 
 /// Listing sets with very many addresses takes longer.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(2);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Admission {
-    /// At least for some sources or interfaces.
-    Yes,
-    No(Filter),
-    /// Also without nft, or without the permission to use it.
-    Unknown,
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Filter {
     Ruleset,
     Unit,
+    Route,
 }
 
 impl Filter {
@@ -40,58 +34,104 @@ impl Filter {
         match self {
             Filter::Ruleset => "the firewall",
             Filter::Unit => "IPAddressDeny of holdfast.service",
+            Filter::Route => "the routing table",
         }
     }
 
-    /// What a person must do. It continues with "to" and the ports.
-    pub(crate) fn action(self) -> &'static str {
+    /// What a person must do to let `hosts` connect.
+    pub(crate) fn action(self, hosts: impl Display) -> String {
         match self {
-            Filter::Ruleset => "change the firewall (see nft list ruleset) to admit other hosts",
-            Filter::Unit => "set IPAddressAllow and run systemctl daemon-reload, to admit other hosts",
+            Filter::Ruleset => format!("change the firewall (see nft list ruleset) to admit {hosts}"),
+            Filter::Unit => format!("set IPAddressAllow and run systemctl daemon-reload, to admit {hosts}"),
+            Filter::Route => format!("add a route (see ip route) to {hosts}"),
         }
     }
 }
 
-/// The result for each of `ports`, in their order.
-pub(crate) fn admission(ports: &[u16]) -> Vec<Admission> {
-    if ports.is_empty() {
-        return Vec::new();
-    }
-    let addresses = network_addresses().unwrap_or_default();
-    let families = BTreeSet::from_iter(addresses.iter().map(std::net::IpAddr::is_ipv6));
-    let (interfaces, listing, lists) = (interfaces(), list_ruleset(), address_lists());
+/// The filters of this host. A part that cannot be read, such as the ruleset without nft, blocks nothing.
+pub(crate) struct Filters {
+    addresses: Vec<IpAddr>,
+    interfaces: BTreeSet<String>,
+    ruleset: Option<Ruleset>,
+    address_lists: Option<String>,
+}
 
-    let of_unit = |is_ipv6| {
-        lists
-            .as_deref()
-            .map_or(Possible::Unknown, |lists| unit_accepts(lists, is_ipv6))
-    };
-    let of_ruleset = |is_ipv6, port| {
-        let objects = listing.as_ref()?;
-        let accepts = |interface: &String| {
-            ruleset::accepts(
-                objects,
-                &Packet {
+/// The array `nftables` of the listing, for each direction.
+struct Ruleset {
+    /// Only has the rules that can apply to a new connection.
+    input: Vec<Value>,
+    output: Vec<Value>,
+}
+
+impl Filters {
+    pub(crate) fn read() -> Filters {
+        Filters {
+            addresses: network_addresses().unwrap_or_default(),
+            interfaces: interfaces(),
+            ruleset: list_ruleset(),
+            address_lists: address_lists(),
+        }
+    }
+
+    /// What certainly keeps `client` from connecting to each of `ports`. Without a client, it must keep out all other hosts.
+    pub(crate) fn blocking_all(&self, ports: &[u16], client: Option<IpAddr>) -> Option<Filter> {
+        let families = match client {
+            Some(client) => BTreeSet::from([client.is_ipv6()]),
+            None => self.addresses.iter().map(IpAddr::is_ipv6).collect(),
+        };
+        let ways = ports
+            .iter()
+            .flat_map(|port| families.iter().map(move |is_ipv6| (*port, *is_ipv6)));
+        let filters: Vec<Filter> = ways
+            .map(|(port, is_ipv6)| self.blocking(port, is_ipv6, client))
+            .collect::<Option<_>>()?;
+        filters.first().copied()
+    }
+
+    fn blocking(&self, port: u16, is_ipv6: bool, client: Option<IpAddr>) -> Option<Filter> {
+        let is_dropped = |hook, objects: &[Value]| {
+            let drops = |interface: &String| {
+                let packet = Packet {
+                    hook,
                     interface,
                     is_ipv6,
                     port,
-                },
-            )
+                    client,
+                };
+                ruleset::accepts(objects, &packet) == Possible::No
+            };
+            !self.interfaces.is_empty() && self.interfaces.iter().all(drops)
         };
-        interfaces.iter().map(accepts).max()
-    };
-    let judge = |port: &u16| {
-        let of_both = |is_ipv6: &bool| of_unit(*is_ipv6).min(of_ruleset(*is_ipv6, *port).unwrap_or(Possible::Unknown));
-        match families.iter().map(of_both).max() {
-            Some(Possible::Yes) => Admission::Yes,
-            Some(Possible::No) if families.iter().any(|is_ipv6| of_unit(*is_ipv6) == Possible::No) => {
-                Admission::No(Filter::Unit)
-            }
-            Some(Possible::No) => Admission::No(Filter::Ruleset),
-            Some(Possible::Unknown) | None => Admission::Unknown,
+        let is_denied = |lists: &String| unit_denies(lists, is_ipv6, client);
+
+        if self.address_lists.as_ref().is_some_and(is_denied) {
+            Some(Filter::Unit)
+        } else if let Some(Ruleset { input, output }) = &self.ruleset
+            && (is_dropped(Hook::Input, input) || is_dropped(Hook::Output, output))
+        {
+            Some(Filter::Ruleset)
+        } else if client.is_some_and(|client| self.lacks_route(client)) {
+            Some(Filter::Route)
+        } else {
+            None
         }
-    };
-    ports.iter().map(judge).collect()
+    }
+
+    /// Connecting a UDP socket looks the route up, and sends nothing. A rule of the routing may depend on the source.
+    fn lacks_route(&self, client: IpAddr) -> bool {
+        // Such an address has a route only together with its interface.
+        if matches!(client, IpAddr::V6(client) if client.is_unicast_link_local()) {
+            return false;
+        }
+        let mut sources = self
+            .addresses
+            .iter()
+            .filter(|source| source.is_ipv6() == client.is_ipv6())
+            .peekable();
+        let is_unroutable =
+            |source: &IpAddr| UdpSocket::bind((*source, 0)).is_ok_and(|socket| socket.connect((client, 1)).is_err());
+        sources.peek().is_some() && sources.all(is_unroutable)
+    }
 }
 
 /// Those on which a packet of another host can arrive. Empty if they cannot be listed.
@@ -103,17 +143,18 @@ fn interfaces() -> BTreeSet<String> {
         .collect()
 }
 
-fn list_ruleset() -> Option<Vec<Value>> {
+fn list_ruleset() -> Option<Ruleset> {
     let list = |option| {
         let nft = Subprocess::new("nft").args([option, "list", "ruleset"]);
         Some(nft.timeout(LISTING_TIMEOUT).run().ok()?.stdout_text())
     };
     let json = list("--json")?;
-    let mut objects = std::mem::take(json.parse::<Value>().ok()?.get_mut("nftables")?.as_array_mut()?);
+    let output = std::mem::take(json.parse::<Value>().ok()?.get_mut("nftables")?.as_array_mut()?);
+    let mut input = output.clone();
     if json.contains("\"xt\"") {
-        ruleset::remove_rules_for_other_states(&mut objects, &list("--handle")?);
+        ruleset::remove_rules_for_other_states(&mut input, &list("--handle")?);
     }
-    Some(objects)
+    Some(Ruleset { input, output })
 }
 
 /// The properties of the server's unit and of its default slices, whose lists systemd merges. Empty without systemd.
@@ -132,46 +173,61 @@ fn address_lists() -> Option<String> {
 }
 
 /// An allowed address takes precedence over a denied one. See systemd.resource-control(5).
-fn unit_accepts(shown: &str, is_ipv6: bool) -> Possible {
+fn unit_denies(shown: &str, is_ipv6: bool, client: Option<IpAddr>) -> bool {
     let networks = |key: &'static str| {
         let values = shown.lines().map(move |line| property(line, key));
         let networks = values.flat_map(str::split_whitespace).flat_map(str::parse::<IpNet>);
         networks.filter(move |network| network.addr().is_ipv6() == is_ipv6)
     };
-    let is_local = |network: IpNet| network.addr().is_loopback() && network.broadcast().is_loopback();
+    let is_local = |network: &IpNet| network.addr().is_loopback() && network.broadcast().is_loopback();
+    let has_all = |network: IpNet| client.map_or(network.prefix_len() == 0, |client| network.contains(&client));
+    let has_some = |network: IpNet| client.map_or(!is_local(&network), |client| network.contains(&client));
 
-    if networks("IPAddressDeny").all(|network| network.prefix_len() > 0) || !networks("IPAddressAllow").all(is_local) {
-        Possible::Yes
-    } else if property(shown, "Slice") == "system.slice" {
-        Possible::No
-    } else {
-        Possible::Unknown
-    }
+    // Another slice may allow further addresses.
+    let has_known_slice = property(shown, "Slice") == "system.slice";
+    has_known_slice && networks("IPAddressDeny").any(has_all) && !networks("IPAddressAllow").any(has_some)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const ANY: &str = "::/0 0.0.0.0/0";
+    const LOCALHOST: &str = "127.0.0.0/8 ::1/128";
+
+    fn lists(slice: &str, deny: &str, allow: &str, of_slice: &str) -> String {
+        format!(
+            "Slice={slice}.slice\nIPAddressAllow={allow}\nIPAddressDeny={deny}\n\nSlice=-.slice\nIPAddressAllow={of_slice}\n"
+        )
+    }
+
     #[test]
     fn unit_admits_nobody_only_if_it_denies_all_and_allows_no_other_host() {
-        let accepts = |slice: &str, deny: &str, allow: &str, of_slice: &str| {
-            let shown = format!(
-                "Slice={slice}.slice\nIPAddressAllow={allow}\nIPAddressDeny={deny}\n\nSlice=-.slice\nIPAddressAllow={of_slice}\n"
-            );
-            unit_accepts(&shown, false)
-        };
-        let (any, localhost) = ("::/0 0.0.0.0/0", "127.0.0.0/8 ::1/128");
-        assert_eq!(accepts("system", any, "", ""), Possible::No);
-        assert_eq!(accepts("system", any, localhost, "fd00::/8"), Possible::No);
-        assert_eq!(accepts("other", any, localhost, ""), Possible::Unknown);
-        for (deny, allow, of_slice) in [
-            ("", "", ""),
-            ("10.0.0.0/8 ::/0", "", ""),
-            (any, "10.0.0.7/32", ""),
-            (any, localhost, "10.0.0.0/8"),
+        for (slice, deny, allow, of_slice, is_denied) in [
+            ("system", ANY, "", "", true),
+            ("system", ANY, LOCALHOST, "fd00::/8", true),
+            ("other", ANY, LOCALHOST, "", false),
+            ("system", "", "", "", false),
+            ("system", "10.0.0.0/8 ::/0", "", "", false),
+            ("system", ANY, "10.0.0.7/32", "", false),
+            ("system", ANY, LOCALHOST, "10.0.0.0/8", false),
         ] {
-            assert_eq!(accepts("system", deny, allow, of_slice), Possible::Yes);
+            let shown = lists(slice, deny, allow, of_slice);
+            assert_eq!(unit_denies(&shown, false, None), is_denied, "{shown}");
+        }
+    }
+
+    #[test]
+    fn unit_denies_a_client_that_it_does_not_also_allow() {
+        for (deny, allow, is_denied) in [
+            (ANY, "10.0.0.70/32", true),
+            ("10.0.0.0/8", "", true),
+            (ANY, "10.0.0.0/24", false),
+            ("10.1.0.0/16", "", false),
+        ] {
+            let shown = lists("system", deny, allow, "");
+            let client = Some([10, 0, 0, 7].into());
+            assert_eq!(unit_denies(&shown, false, client), is_denied, "{shown}");
         }
     }
 }

@@ -1,17 +1,19 @@
-//! Follows the first packet of a TCP connection from another host through the input chains of `nft --json list ruleset`.
-//! See libnftables-json(5). Does no I/O.
+//! Follows the first packet of a TCP connection from another host, or its answer, through the chains of
+//! `nft --json list ruleset`. See libnftables-json(5). Does no I/O.
 //!
-//! The source is arbitrary, so a rule about it both matches and misses. Whatever is not understood makes the result unknown,
-//! unless the packet is dropped either way.
+//! If the client is arbitrary, a rule about its address both matches and misses. Whatever is not understood makes the result
+//! unknown, unless the packet is dropped either way.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 
+use ipnet::IpNet;
 use serde_json::Value;
 
 /// Whether some packet takes a path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Possible {
+pub(super) enum Possible {
     #[default]
     No,
     Unknown,
@@ -20,10 +22,51 @@ pub(crate) enum Possible {
 
 use Possible::{No, Unknown, Yes};
 
+#[derive(Clone, Copy)]
+pub(super) enum Hook {
+    /// The client's SYN.
+    Input,
+    /// The server's SYN-ACK.
+    Output,
+}
+
+/// What nftables calls the parts of a packet in one direction.
+struct Names {
+    hook: &'static str,
+    interface: &'static str,
+    client_address: &'static str,
+    server_port: &'static str,
+    state: &'static str,
+}
+
+impl Hook {
+    fn names(self) -> Names {
+        match self {
+            Hook::Input => Names {
+                hook: "input",
+                interface: "iif",
+                client_address: "saddr",
+                server_port: "dport",
+                state: "new",
+            },
+            Hook::Output => Names {
+                hook: "output",
+                interface: "oif",
+                client_address: "daddr",
+                server_port: "sport",
+                state: "established",
+            },
+        }
+    }
+}
+
 pub(super) struct Packet<'a> {
+    pub(super) hook: Hook,
     pub(super) interface: &'a str,
     pub(super) is_ipv6: bool,
+    /// That of the server.
     pub(super) port: u16,
+    pub(super) client: Option<IpAddr>,
 }
 
 /// Whether some packet matches a condition, and whether some packet does not.
@@ -48,7 +91,7 @@ struct Exits {
     returned: Possible,
 }
 
-/// Whether the packet passes all input chains. `objects` is the array `nftables`.
+/// Whether the packet passes all chains of its hook. `objects` is the array `nftables`.
 pub(super) fn accepts(objects: &[Value], packet: &Packet<'_>) -> Possible {
     let family = if packet.is_ipv6 { "ip6" } else { "ip" };
     let tables = objects.iter().filter_map(|object| object.get("table"));
@@ -84,7 +127,7 @@ pub(super) fn remove_rules_for_other_states(objects: &mut Vec<Value>, listing: &
 /// The path of a packet through one table.
 struct Walk<'a> {
     packet: &'a Packet<'a>,
-    input_chains: Vec<&'a Value>,
+    base_chains: Vec<&'a Value>,
     rules: BTreeMap<&'a str, Vec<&'a [Value]>>,
     sets: BTreeMap<&'a str, &'a [Value]>,
     /// The chains that were evaluated already. Many rules may jump to one.
@@ -101,9 +144,13 @@ impl<'a> Walk<'a> {
         for rule in of_kind("rule") {
             rules.entry(text(&rule["chain"])).or_default().push(list(&rule["expr"]));
         }
+
+        // A chain of the type `nat` sees only the first packet of a connection.
+        let Names { hook, state, .. } = packet.hook.names();
+        let is_base_chain = |chain: &&Value| chain["hook"] == hook && (state == "new" || chain["type"] != "nat");
         Walk {
             packet,
-            input_chains: of_kind("chain").filter(|chain| chain["hook"] == "input").collect(),
+            base_chains: of_kind("chain").filter(is_base_chain).collect(),
             rules,
             sets: of_kind("set")
                 .map(|set| (text(&set["name"]), list(&set["elem"])))
@@ -114,7 +161,7 @@ impl<'a> Walk<'a> {
 
     fn accepts(mut self, table: &Value) -> Possible {
         let mut passes = Yes;
-        for chain in self.input_chains.clone() {
+        for chain in self.base_chains.clone() {
             let exits = self.chain(text(&chain["name"]));
             let by_policy = if chain["policy"] == "drop" { No } else { exits.returned };
             passes = passes.min(exits.accepted.max(by_policy));
@@ -250,45 +297,64 @@ impl<'a> Walk<'a> {
     /// `field` is the kind of an expression, and its key or field.
     fn equals(&self, field: (&str, &str), value: &Value) -> Match {
         let Packet {
+            hook,
             interface,
             is_ipv6,
             port,
+            client,
         } = *self.packet;
-        let name = value.as_str();
+        let (names, name) = (hook.names(), value.as_str());
         let is_equal = match field {
             ("payload", "saddr" | "daddr") if is_loopback(value) => Some(false),
-            ("payload", "saddr" | "daddr" | "sport") => return SOMETIMES,
-            ("payload", "dport") => match list(value.get("range").unwrap_or(value)) {
-                [first @ last] | [first, last] => {
-                    let range = first.as_u64().zip(last.as_u64());
-                    range.map(|(first, last)| (first..=last).contains(&port.into()))
-                }
-                _ => None,
-            },
+            ("payload", key)
+                if key == names.client_address
+                    && let Some(client) = client =>
+            {
+                addresses(value).map(|range| range.contains(&client))
+            }
+            ("payload", key) if key == names.server_port => {
+                range(value, Value::as_u64).map(|range| range.contains(&port.into()))
+            }
+            ("payload", "saddr" | "daddr" | "sport" | "dport") => return SOMETIMES,
             ("payload", "protocol" | "nexthdr") | ("meta", "l4proto") => match value.as_u64() {
                 Some(number) => Some(number == 6),
                 None => name.map(|name| name == "tcp"),
             },
             ("meta", "nfproto") => name.map(|name| (name == "ipv6") == is_ipv6),
-            ("meta", "iif" | "iifname") => name.map(|name| match name.strip_suffix('*') {
-                Some(prefix) => interface.starts_with(prefix),
-                None => name == interface,
-            }),
+            ("meta", key) if key.strip_suffix("name").unwrap_or(key) == names.interface => {
+                name.map(|name| match name.strip_suffix('*') {
+                    Some(prefix) => interface.starts_with(prefix),
+                    None => name == interface,
+                })
+            }
             // A rule in another hook may exempt the port from connection tracking.
-            ("ct", "state") => name.filter(|name| *name != "untracked").map(|name| name == "new"),
+            ("ct", "state") => name.filter(|name| *name != "untracked").map(|name| name == names.state),
             _ => None,
         };
         is_equal.map_or(OPAQUE, |is_equal| if is_equal { ALWAYS } else { NEVER })
     }
 }
 
+/// The bounds of a single value or of a range.
+fn range<T>(value: &Value, parse: impl Fn(&Value) -> Option<T>) -> Option<RangeInclusive<T>> {
+    match list(value.get("range").unwrap_or(value)) {
+        [first @ last] | [first, last] => Some(parse(first)?..=parse(last)?),
+        _ => None,
+    }
+}
+
+/// The bounds of an address, a range or a prefix.
+fn addresses(value: &Value) -> Option<RangeInclusive<IpAddr>> {
+    let parse = |address: &Value| text(address).parse().ok();
+    let Some(prefix) = value.get("prefix") else {
+        return range(value, parse);
+    };
+    let network = IpNet::new(parse(&prefix["addr"])?, prefix["len"].as_u64()?.try_into().ok()?).ok()?;
+    Some(network.network()..=network.broadcast())
+}
+
 fn is_loopback(value: &Value) -> bool {
-    let address = value.pointer("/prefix/addr").unwrap_or(value);
-    let is_wider = value
-        .pointer("/prefix/len")
-        .and_then(Value::as_u64)
-        .is_some_and(|length| length < 8);
-    !is_wider && text(address).parse().is_ok_and(|address: IpAddr| address.is_loopback())
+    addresses(value).is_some_and(|range| range.start().is_loopback() && range.end().is_loopback())
 }
 
 /// Statements and expressions are objects with one key.
@@ -317,9 +383,11 @@ mod tests {
     use super::*;
 
     const PACKET: Packet<'_> = Packet {
+        hook: Hook::Input,
         interface: "eth0",
         is_ipv6: false,
         port: 2379,
+        client: None,
     };
 
     #[test]
@@ -349,7 +417,7 @@ mod tests {
         }
     }
 
-    /// Each table is named after its result.
+    /// Each table is named after its result. A table with `client` in its name is about one at 10.0.0.7.
     #[test]
     fn tables_of_a_real_listing_have_their_expected_results() {
         let listing: Value = include_str!("testdata/ruleset.json").parse().expect("JSON");
@@ -364,7 +432,9 @@ mod tests {
             let name = text(&table["name"]);
             let mut alone = objects.to_vec();
             alone.retain(|object| object.get("table").is_none_or(|other| other == table));
-            let result = format!("{:?}_", accepts(&alone, &PACKET)).to_lowercase();
+            let client = name.contains("client").then_some([10, 0, 0, 7].into());
+            let passes = |hook| accepts(&alone, &Packet { hook, client, ..PACKET });
+            let result = format!("{:?}_", passes(Hook::Input).min(passes(Hook::Output))).to_lowercase();
             assert!(name.starts_with(&result), "{name}: {result}");
         }
         assert_eq!((accepts(objects, &PACKET), accepts(&[], &PACKET)), (No, Yes));

@@ -12,9 +12,10 @@ use provision_base::text::list_words;
 
 use super::packet_loss::locate_loss;
 use super::server_log;
-use crate::diagnosis::evidence::Claim;
+use super::start::with_suspects;
+use crate::diagnosis::evidence::{BlockedClient, Claim};
 use crate::diagnosis::traffic::{PeerTraffic, RecentTraffic, ServedUser};
-use crate::diagnosis::{Finding, Member, Situation, State};
+use crate::diagnosis::{Finding, Look, Member, Situation, State, Step};
 
 /// A healthy cluster commits within milliseconds.
 const COMMIT_TIME_MAX: Duration = Duration::from_secs(1);
@@ -22,13 +23,22 @@ const COMMIT_TIME_MAX: Duration = Duration::from_secs(1);
 const BAD_REQUESTS_PERCENT: u64 = 10;
 /// Fewer bad requests in the long and in the short period are too small a sample.
 const BAD_REQUESTS_MIN: (u64, u64) = (10, 3);
+/// The links to clients lose packets if this share of the segments in the short period was retransmitted. A member sees only
+/// a third of the losses of short connections, so the share is lower than that of its own links.
+const CLIENT_RETRANSMITTED_PERCENT: u64 = 2;
+/// Fewer retransmissions in the long and in the short period are too small a sample.
+const CLIENT_RETRANSMITTED_MIN: (u64, u64) = (5, 1);
+/// The server is starved if it has not run for this share of the short period.
+const PAUSED_PERCENT: u64 = 25;
+/// In the long period. A snapshot or a migration of its VM pauses the server for less.
+const PAUSED_MIN: Duration = Duration::from_secs(10);
 /// A healthy network loses far fewer segments, and an interruption of a second stays below this share.
 const RETRANSMITTED_PERCENT: u64 = 5;
 const RETRANSMITTED_MIN: u64 = 5;
 /// In seconds. An application that was served for less may be a command or a test.
-const SERVED_MIN: u64 = 120;
-/// In seconds. An application may need this long to restart, or to find a member that has restarted.
-const SILENCE_MIN: u64 = 60;
+const SERVED_MIN: u64 = 60;
+/// In seconds. A pause of 30 s is no break, and the member samples every 5 s.
+const SILENCE_MIN: u64 = 40;
 /// An application counts as retired once it has been silent for as long as it was served, within these bounds in seconds.
 const RETIRED_AFTER: (u64, u64) = (3600, 24 * 3600);
 
@@ -77,23 +87,48 @@ fn bad_period(traffic: &[RecentTraffic]) -> Option<&RecentTraffic> {
     (is_large_sample && bad(short) * 100 >= short.requests * BAD_REQUESTS_PERCENT).then_some(short)
 }
 
+/// The short period of a member, if it still retransmits many segments to its clients.
+fn lossy_period(traffic: &[RecentTraffic]) -> Option<&RecentTraffic> {
+    let (long, short) = (traffic.first()?, traffic.last()?);
+    let is_large_sample = long.client_retransmitted >= CLIENT_RETRANSMITTED_MIN.0
+        && short.client_retransmitted >= CLIENT_RETRANSMITTED_MIN.1;
+    let is_large_share = short.client_retransmitted * 100 >= short.client_segments * CLIENT_RETRANSMITTED_PERCENT;
+    (is_large_sample && is_large_share).then_some(short)
+}
+
+/// The short period of a member, if its server still pauses for much of the time.
+fn paused_period(traffic: &[RecentTraffic]) -> Option<&RecentTraffic> {
+    let (long, short) = (traffic.first()?, traffic.last()?);
+    let is_large_sample = Duration::from_millis(long.paused_millis) >= PAUSED_MIN && short.paused_millis > 0;
+    (is_large_sample && short.paused_millis * 100 >= short.seconds * 1000 * PAUSED_PERCENT).then_some(short)
+}
+
+fn is_retired(user: &ServedUser) -> bool {
+    user.silent_seconds >= user.served_seconds.clamp(RETIRED_AFTER.0, RETIRED_AFTER.1)
+}
+
 /// Whether a user that was served without a break is silent, and its earlier breaks do not explain that.
 fn has_fallen_silent(user: &ServedUser) -> bool {
-    let retired_after = user.served_seconds.clamp(RETIRED_AFTER.0, RETIRED_AFTER.1);
-    let is_silent = (SILENCE_MIN..retired_after).contains(&user.silent_seconds);
-
     // A job runs for less time than it pauses, and closes its connections when it ends.
-    let is_unusual = user.served_seconds >= user.break_seconds && user.silent_seconds / 2 >= user.break_seconds;
-    user.served_seconds >= SERVED_MIN && is_silent && (is_unusual || user.is_connection_lost)
+    let is_unusual =
+        user.served_seconds >= user.break_seconds.max(SERVED_MIN) && user.silent_seconds / 2 >= user.break_seconds;
+    user.silent_seconds >= SILENCE_MIN && !is_retired(user) && (is_unusual || user.is_connection_lost)
 }
 
 impl Situation {
     /// The findings that leave a claim unproven, a cause before its consequences.
     pub(super) fn doubts(&self) -> Vec<(Claim, Finding)> {
-        let of_commits = self.lost_packets().into_iter().chain(self.bad_requests());
-        let of_commits = of_commits.chain(self.slow_commits());
-        let of_applications = self.silent_applications().map(|finding| (Claim::Applications, finding));
-        let of_commits = of_commits.map(|finding| (Claim::Commits, finding));
+        let of_commits = self
+            .starved_servers()
+            .chain(self.lost_packets())
+            .chain(self.lost_client_packets())
+            .chain(self.bad_requests())
+            .chain(self.slow_commits())
+            .map(|finding| (Claim::Commits, finding));
+        let of_applications = self
+            .blocked_applications()
+            .chain(self.silent_applications())
+            .map(|finding| (Claim::Applications, finding));
         of_commits.chain(of_applications).collect()
     }
 
@@ -107,6 +142,22 @@ impl Situation {
                     member: Some(&member.name),
                     text: format!("{} had {}", member.name, long.describe_requests()),
                     is_good: bad_period(traffic).is_none(),
+                });
+            }
+            if let Some(short) = paused_period(traffic) {
+                lines.push(Experience {
+                    topic: "requests",
+                    member: Some(&member.name),
+                    text: format!("the server of {} {}", member.name, short.describe_pauses()),
+                    is_good: false,
+                });
+            }
+            if let Some(short) = traffic.last().filter(|short| short.client_segments > 0) {
+                lines.push(Experience {
+                    topic: "network",
+                    member: Some(&member.name),
+                    text: format!("{} {}", member.name, short.describe_client_links()),
+                    is_good: lossy_period(traffic).is_none(),
                 });
             }
         }
@@ -162,6 +213,33 @@ impl Situation {
         Some(Finding::about(&hosts, State::Unproven, &cause, effect, remedy).detail(worst.describe()))
     }
 
+    fn lost_client_packets(&self) -> impl Iterator<Item = Finding> {
+        self.traffic().filter_map(|(member, traffic)| {
+            let name = &member.name;
+            let detail = format!("{name} {}", lossy_period(traffic)?.describe_client_links());
+            let remedy = self.check_again_after(format!(
+                "check the interfaces and the network of {name} and of its clients"
+            ));
+            let cause = format!("the network between {name} and its clients loses packets");
+            let effect = "requests can be slow or time out";
+            Some(Finding::about(&[member], State::Unproven, &cause, effect, remedy).detail(detail))
+        })
+    }
+
+    fn starved_servers(&self) -> impl Iterator<Item = Finding> {
+        self.traffic().filter_map(|(member, traffic)| {
+            let mut detail = format!("it {}", paused_period(traffic)?.describe_pauses());
+            if let Some(observation) = &member.observation {
+                detail = with_suspects(detail, observation);
+            }
+            let remedy = self
+                .check_again_after("find what takes its CPU or memory, on the host or on its hypervisor")
+                .or("to check the host", Step::Look(Look::Check(self.file.clone())));
+            let (cause, effect) = ("the server keeps pausing", "clients may time out");
+            Some(Finding::on(&member.name, State::Unproven, cause, effect, remedy).detail(detail))
+        })
+    }
+
     fn bad_requests(&self) -> impl Iterator<Item = Finding> {
         self.traffic().filter_map(|(member, traffic)| {
             let detail = bad_period(traffic)?.describe_requests();
@@ -198,6 +276,22 @@ impl Situation {
             long.is_some_and(|long| long.seconds >= SILENCE_MIN)
         };
         has_fallen_silent(user) && self.members.iter().all(has_observed)
+    }
+
+    /// An open connection may outlast the filter, so this does not wait for a silence.
+    fn blocked_applications(&self) -> impl Iterator<Item = Finding> {
+        self.evidence().filter_map(|(member, _, evidence)| {
+            let is_in_use = |name: &str| self.applications().any(|user| user.name == name && !is_retired(user));
+            let blocked = &evidence.access.as_ref().ok()?.blocked_clients;
+            let BlockedClient { name, address, filter } = blocked.iter().find(|client| is_in_use(&client.name))?;
+            let remedy = self
+                .check_again_after(filter.action(address))
+                .hint(format!("if {name} is retired, remove it from [[clients]]"));
+            let cause = format!("{} blocks the application {name}", filter.name());
+            let effect = "it cannot connect again, unless it has moved";
+            let finding = Finding::on(&member.name, State::Unproven, &cause, effect, remedy);
+            Some(finding.detail(format!("it has connected from {address}")))
+        })
     }
 
     fn silent_applications(&self) -> impl Iterator<Item = Finding> {

@@ -5,6 +5,7 @@ use crate::diagnosis::Observation;
 use crate::diagnosis::evidence::Verdict;
 use crate::diagnosis::observation::Conditions;
 use crate::diagnosis::tests::{proven_host, response_of};
+use crate::host::network::admission::Filter;
 
 const DAY: u64 = 86_400;
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -138,7 +139,7 @@ fn thirty_healthy_days_raise_no_doubt() {
 fn busy_application_that_falls_silent_is_noticed_until_it_counts_as_retired() {
     let stop = 28 * DAY;
     let doubts = times_of_doubt(7, stop);
-    assert_eq!(doubts, Vec::from_iter((stop + 40..stop + DAY - 20).step_by(20)));
+    assert_eq!(doubts, Vec::from_iter((stop + 20..stop + DAY - 20).step_by(20)));
 }
 
 #[test]
@@ -191,6 +192,63 @@ fn bad_requests_count_only_while_they_are_many() {
     check((4, 4), (4, 4), false);
     check((9000, 300), (600, 20), false);
     check((9000, 8000), (600, 0), false);
+}
+
+#[test]
+fn retransmissions_to_clients_count_only_while_they_are_many() {
+    // Each period is its segments, and the retransmitted ones.
+    let check = |long: (u64, u64), short: (u64, u64), is_lossy: bool| {
+        let mut situation = quiet(3);
+        for (period, counts) in conditions(&mut situation, 1).traffic.iter_mut().zip([long, short]) {
+            (period.client_segments, period.client_retransmitted) = counts;
+        }
+        let expected = is_lossy.then_some("the network between b and its clients loses packets");
+        assert_eq!(causes(&situation), Vec::from_iter(expected), "{long:?} {short:?}");
+    };
+    check((9000, 100), (300, 60), true);
+    check((40, 12), (10, 3), true);
+    check((8, 4), (8, 4), false);
+    check((9000, 100), (600, 7), false);
+    check((9000, 4000), (0, 0), false);
+}
+
+#[test]
+fn pauses_count_only_while_they_go_on() {
+    let check = |long_seconds: u64, short_seconds: u64, is_starved: bool| {
+        let mut situation = quiet(3);
+        let periods = conditions(&mut situation, 1).traffic.iter_mut();
+        for (period, seconds) in periods.zip([long_seconds, short_seconds]) {
+            period.paused_millis = seconds * 1000;
+        }
+        let expected = is_starved.then_some("the server keeps pausing on b");
+        assert_eq!(causes(&situation), Vec::from_iter(expected));
+    };
+    check(20, 15, true);
+    check(6, 6, false);
+    check(200, 1, false);
+}
+
+#[test]
+fn blocked_address_counts_only_for_an_application_in_use() {
+    let check = |name: &str, silent_seconds, is_noticed: bool| {
+        let mut situation = quiet(3);
+        conditions(&mut situation, 1).served = vec![ServedUser {
+            name: name.to_owned(),
+            silent_seconds,
+            ..ServedUser::default()
+        }];
+        let evidence = host(&mut situation, 1).extended.evidence.as_mut().expect("evidence");
+        evidence.access.as_mut().expect("access").blocked_clients = vec![BlockedClient {
+            name: name.to_owned(),
+            address: [10, 0, 0, 7].into(),
+            filter: Filter::Ruleset,
+        }];
+        let expected = is_noticed.then_some("the firewall blocks the application busy on b");
+        assert_eq!(causes(&situation), Vec::from_iter(expected));
+    };
+    check("busy", 0, true);
+    check("busy", DAY, false);
+    check("removed", 0, false);
 }
 
 #[test]
