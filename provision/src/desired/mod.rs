@@ -17,6 +17,6 @@ pub(crate) use packaged::{PACKAGED, is_packaged_content};
 #[cfg(test)]
 pub(crate) use state::desired_for;
 pub(crate) use state::{
-    ARCHIVE_UNIT, Access, Account, BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER, DesiredFile, DesiredState, DesiredUnit,
-    FileRole, PENDING_UNIT, PKI_UNIT, REPAIR_TIMER, RenderError, desired,
+    ARCHIVE_UNIT, Access, Account, BACKUP_TIMER, DEFRAG_TIMER, DEFRAG_UNIT, DRILL_TIMER, DesiredFile, DesiredState,
+    DesiredUnit, FileRole, PENDING_UNIT, PKI_UNIT, REPAIR_TIMER, RenderError, desired,
 };

@@ -133,6 +133,7 @@ impl Failure for RenderError {
 }
 
 /// The defragmentation timer. Like all timers, it starts once the server responds.
+pub(crate) const DEFRAG_UNIT: &str = "holdfast-defrag.service";
 pub(crate) const DEFRAG_TIMER: &str = "holdfast-defrag.timer";
 /// The backup timer.
 pub(crate) const BACKUP_TIMER: &str = "holdfast-backup.timer";
@@ -299,7 +300,7 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
             FileRole::Exported,
         ),
         unit(SERVER_UNIT, templates::server_unit(spec)?),
-        unit("holdfast-defrag.service", templates::defrag_service(spec)?),
+        unit(DEFRAG_UNIT, templates::defrag_service(spec)?),
         unit(DEFRAG_TIMER, templates::defrag_timer(spec)?),
         unit("holdfast-backup.service", backup::backup_service(spec)?),
         unit(BACKUP_TIMER, backup::backup_timer(spec)?),

@@ -31,22 +31,27 @@ pub(super) fn denied_paths(observer: Observer<'_>, server_process: Option<u32>) 
     };
     let mut found = Vec::from_iter(denied.iter().filter(is_outermost).map(describe));
     if systemd::is_running() {
-        let commands = systemd::unit_property(paths::SERVER_UNIT, "ExecStartPre")?;
-        let missing = required_programs(&commands).filter(|program| !Path::new(program).exists());
-        found.extend(missing.map(|program| DeniedPath {
-            path: program.to_owned(),
+        let shown = systemd::unit_properties(paths::SERVER_UNIT, &["ExecStartPre", "EnvironmentFiles"])?;
+        let missing = required_files(&shown).filter(|path| !Path::new(path).exists());
+        found.extend(missing.map(|path| DeniedPath {
+            path: path.to_owned(),
             fix: AccessFix::Operator,
         }));
     }
     Ok(found)
 }
 
-/// The programs in a property such as `ExecStartPre` whose failure would stop the start.
-fn required_programs(commands: &str) -> impl Iterator<Item = &str> {
-    let required = commands
-        .split("{ path=")
-        .filter(|command| command.contains("ignore_errors=no"));
-    required.filter_map(|command| Some(command.split_once(" ;")?.0).filter(|path| path.starts_with('/')))
+/// The programs and environment files in these properties without which the start would fail. The plan judges our own
+/// environment files.
+fn required_files(shown: &str) -> impl Iterator<Item = &str> {
+    let required = shown.lines().filter(|line| line.contains("ignore_errors=no"));
+    let files = required.filter_map(|line| match line.split_once('=')? {
+        ("EnvironmentFiles", entry) => Some(entry.rsplit_once(" (")?.0),
+        (_, command) => Some(command.strip_prefix("{ path=")?.split_once(" ;")?.0),
+    });
+    let is_own = |path: &str| [paths::ENVIRONMENT_FILE, paths::CLUSTER_FILE].contains(&path);
+    let is_pattern = |path: &str| path.contains(['*', '?', '[']);
+    files.filter(move |path| path.starts_with('/') && !is_pattern(path) && !is_own(path))
 }
 
 /// Missing data and certificates have their own findings, so they are left out.
@@ -115,9 +120,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn program_whose_failure_is_ignored_is_not_required() {
-        let command = |path, ignores| format!("{{ path={path} ; argv[]={path} -x ; ignore_errors={ignores} ; pid=0 }}");
-        let shown = [command("/a", "no"), command("/b", "yes"), command("true", "no")].join(" ");
-        assert_eq!(Vec::from_iter(required_programs(&shown)), ["/a"]);
+    fn file_whose_failure_is_ignored_is_not_required() {
+        let command = |path, ignores| {
+            format!("ExecStartPre={{ path={path} ; argv[]={path} -x ; ignore_errors={ignores} ; pid=0 }}")
+        };
+        let file = |path, ignores| format!("EnvironmentFiles={path} (ignore_errors={ignores})");
+        let shown = [
+            command("/a", "yes"),
+            command("/b", "no"),
+            command("true", "no"),
+            file(paths::ENVIRONMENT_FILE, "no"),
+            file("/c d", "no"),
+            file("/e", "yes"),
+            file("/f/*", "no"),
+        ];
+        assert_eq!(Vec::from_iter(required_files(&shown.join("\n"))), ["/b", "/c d"]);
     }
 }

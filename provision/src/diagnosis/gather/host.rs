@@ -14,7 +14,7 @@ use crate::command::Failure;
 use crate::config::{AbsolutePath, ByteSize, ClientEntry, Cluster, Compaction, Spec, TlsMode, shared_ca_risk};
 use crate::desired::space::{DiskUsage, FileSystem};
 use crate::desired::state::{PENDING_PATH, READ_ONLY_SOCKET_UNIT, desired_units};
-use crate::desired::{ARCHIVE_UNIT, PKI_UNIT};
+use crate::desired::{ARCHIVE_UNIT, DEFRAG_UNIT, PKI_UNIT};
 use crate::diagnosis::BackupAge;
 use crate::diagnosis::evidence::DeniedPath;
 use crate::diagnosis::observation::{
@@ -143,6 +143,23 @@ pub(super) fn first_boot() -> Option<FirstBoot> {
     first_boot_state::seed_refusal().map(FirstBoot::SeedRefused)
 }
 
+/// Why the last start of a timer's service has not done its work.
+fn job_failure(job: &UnitReport) -> Option<String> {
+    // Only the defragmentation has a condition of its own, with which the operator turns it off.
+    if !job.was_skipped || job.name == DEFRAG_UNIT {
+        return job.failure.clone();
+    }
+    let sources = Vec::from_iter(
+        [job.name.as_str()]
+            .into_iter()
+            .chain(job.drop_ins.iter().map(String::as_str)),
+    );
+    Some(format!(
+        "systemd has skipped it for a condition in {}",
+        sources.join(" or ")
+    ))
+}
+
 pub(super) fn units(spec: &Spec) -> Observed<Vec<Unit>> {
     let mut desired = desired_units(spec);
     desired.retain(|unit| ![PENDING_PATH, READ_ONLY_SOCKET_UNIT].contains(&unit.name));
@@ -156,7 +173,7 @@ pub(super) fn units(spec: &Spec) -> Observed<Vec<Unit>> {
         Unit {
             is_wanted: unit.enabled,
             state: state.clone(),
-            job_failure: job.and_then(|job| job.failure.clone()),
+            job_failure: job.and_then(job_failure),
             masked_job: job.filter(|job| job.is_masked).map(|job| job.name.clone()),
         }
     });

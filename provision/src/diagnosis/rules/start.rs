@@ -89,9 +89,9 @@ impl Situation {
     pub(in crate::diagnosis) fn cannot_start(&self, member: &Member, observation: &Observation) -> Option<Finding> {
         let denied_files = || {
             let denied = observation.extended.evidence.as_ref()?.denied.as_ref()?;
-            let (paths, remedy) = access_remedy(observation, denied.as_ref().ok()?)?;
-            let cause = "the server lacks the permission for a file";
-            Some(StartObstacle::new(cause, paths, remedy))
+            let denied = denied.as_ref().ok()?;
+            let (paths, remedy) = access_remedy(observation, denied)?;
+            Some(StartObstacle::new(describe_denial(denied, "a file"), paths, remedy))
         };
         let obstacle = self.start_obstacle(member).or_else(denied_files)?;
         let effect = "it would not return after a restart or a reboot";
@@ -140,7 +140,15 @@ fn lack_of_access(observation: &Observation) -> Option<(String, Remedy)> {
         return Some(("the server's files have the wrong owner".to_owned(), Remedy::new(chown)));
     }
     let (paths, remedy) = access_remedy(observation, &obstacles.denied)?;
-    Some((format!("the server lacks the permission for {paths}"), remedy))
+    Some((describe_denial(&obstacles.denied, &paths), remedy))
+}
+
+/// Only an obstacle that a command can remove is certain to be a permission.
+fn describe_denial(denied: &[DeniedPath], paths: &str) -> String {
+    match denied.first().map(|first| first.fix) {
+        Some(AccessFix::Operator) => format!("the server cannot find or may not use {paths}"),
+        _ => format!("the server lacks the permission for {paths}"),
+    }
 }
 
 /// The paths that need the same fix as the first one, in words, and that fix.

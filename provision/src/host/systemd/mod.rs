@@ -132,6 +132,11 @@ pub(crate) fn unit_property(name: &str, key: &str) -> Result<String, HostError> 
     Ok(property(&show(name, &format!("--property={key}"))?, key).to_owned())
 }
 
+/// The lines `KEY=VALUE` of these properties. A list such as `ExecStartPre` has a line for each entry.
+pub(crate) fn unit_properties(name: &str, keys: &[&str]) -> Result<String, HostError> {
+    show(name, &format!("--property={}", keys.join(",")))
+}
+
 /// A value in the output of `systemctl show`; empty if it is missing.
 pub(crate) fn property<'a>(output: &'a str, key: &str) -> &'a str {
     let value = |line: &'a str| line.strip_prefix(key)?.strip_prefix('=');

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::host::{HostError, Target};
 
-const FURTHER_PROPERTIES: &str = "--property=SubState,LoadState,FragmentPath,FreezerState,StatusErrno,DropInPaths,ExecMainStartTimestampMonotonic,NextElapseUSecRealtime";
+const FURTHER_PROPERTIES: &str = "--property=SubState,LoadState,FragmentPath,FreezerState,StatusErrno,DropInPaths,ExecMainStartTimestampMonotonic,NextElapseUSecRealtime,ConditionResult,ConditionTimestampMonotonic,AssertResult,AssertTimestampMonotonic";
 /// From this exit code on, systemd itself has failed to start the program. See systemd.exec(5).
 const SYSTEMD_EXIT_CODES: i32 = 200;
 const EXIT_EXEC: i32 = 203;
@@ -38,6 +38,8 @@ pub(crate) struct UnitReport {
     pub(crate) status_text: String,
     /// How and why the unit has failed.
     pub(crate) failure: Option<String>,
+    /// Whether a condition or an assertion has prevented its last start. systemd counts neither as a failure.
+    pub(crate) was_skipped: bool,
     /// Whether a signal has ended its last run.
     pub(crate) was_killed: bool,
     /// The error of the operating system that the program has reported.
@@ -73,8 +75,12 @@ fn report(name: &str, properties: &str) -> UnitReport {
     };
 
     let is_frozen = value("FreezerState") == "frozen";
+    let is_unmet = |result, time| value(result) == "no" && value(time).parse::<u64>().is_ok_and(|time| time > 0);
     UnitReport {
         name: name.to_owned(),
+        was_skipped: is_unmet("ConditionResult", "ConditionTimestampMonotonic")
+            || is_unmet("AssertResult", "AssertTimestampMonotonic")
+            || state.result == "exec-condition",
         is_missing: value("FragmentPath").is_empty(),
         // systemd also calls an empty file a mask.
         is_masked: value("LoadState") == "masked" && !facts.has_lost_file,
@@ -103,7 +109,7 @@ fn failure(name: &str, state: &ServerState, start_micros: u64) -> Option<String>
 
     // The last line of a program that was killed, or has not run at all, would mislead.
     let has_exited = matches!(&*state.result, "exit-code" | "start-limit-hit");
-    if has_exited && state.exit_code >= Some(SYSTEMD_EXIT_CODES) {
+    if state.result == "resources" || (has_exited && state.exit_code >= Some(SYSTEMD_EXIT_CODES)) {
         let reason = match state.exit_code {
             Some(EXIT_EXEC) => "its program is missing or not executable",
             Some(EXIT_NAMESPACE) => "one of its directories is missing, or its sandbox cannot be set up",

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::results::{Decision, DefragVerdict};
 use crate::config::{ByteSize, HttpUrl, Spec};
+use crate::desired::DEFRAG_UNIT;
 use crate::desired::space::FileSystem;
 use crate::exit_code::Exit;
 use crate::host::systemd::{self, is_run_by_unit, journal};
@@ -15,7 +16,6 @@ use crate::paths;
 
 /// The phase label of this command's log lines.
 pub(super) const PHASE: &str = "defrag";
-const SERVICE: &str = "holdfast-defrag.service";
 
 #[derive(Debug, Args)]
 pub(crate) struct DefragArguments {
@@ -56,7 +56,7 @@ pub(super) fn report_done(arguments: &DefragArguments, output: &Output, text: &s
     let is_of_this_host = arguments.state_dir == Path::new(paths::MAINTENANCE_DIR) && systemd::is_running();
     if is_of_this_host
         && !is_run_by_unit()
-        && let Err(error) = journal::log_for_unit(SERVICE, &format!("{PHASE}: manual run: {text}"))
+        && let Err(error) = journal::log_for_unit(DEFRAG_UNIT, &format!("{PHASE}: manual run: {text}"))
     {
         output.progress(&format!("This run could not be recorded in the journal: {error}"));
     }
