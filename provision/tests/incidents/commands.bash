@@ -19,6 +19,15 @@ kill_restore() {
     on db-3 mv /usr/bin/holdfast.real /usr/bin/holdfast
 }
 
+# Kills a restore on db-3 after it has replaced the data, when it enables the server.
+kill_restore_before_start() {
+    on db-3 systemctl disable --quiet --now holdfast
+    write_lines db-3 /root/killing/systemctl '#!/bin/sh' 'case "$*" in *enable*) kill -9 $PPID; exit 1 ;; esac' \
+        'exec /usr/bin/systemctl "$@"'
+    on db-3 chmod +x /root/killing/systemctl
+    on db-3 env PATH=/root/killing:/usr/sbin:/usr/bin provision restore --confirm "$CLUSTER_NAME" || true
+}
+
 # Kills it on the operator's machine, at the first step after the one that stops the three members.
 kill_restore_of_cluster() {
     write_lines operator /root/killing/ssh '#!/bin/sh' 'case "$*" in *RecoveryStep*) echo >>/root/killing/steps ;; esac' \

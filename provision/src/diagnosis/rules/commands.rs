@@ -46,6 +46,10 @@ impl Situation {
             repeat = repeat.after("correct that");
         }
         let (effect, remedy) = match operation.role {
+            _ if record.is_data_in_place => (
+                "the data is in place, but the server and its jobs may not run",
+                Remedy::new(Step::Recover(None)).on(&[member]),
+            ),
             Role::Restore if member.is_serving() => {
                 let keep = Remedy::new(Step::Recover(None)).note("to keep the data that it serves");
                 let restore = format!(

@@ -75,6 +75,9 @@ pub(crate) struct CommandRecord {
     pub(crate) error: Option<String>,
     /// The boot, the PID and the start time of its process.
     pub(crate) process: Option<String>,
+    /// Whether a restore or a recovery has replaced the data. A repetition could then discard new writes.
+    #[serde(default)]
+    pub(crate) is_data_in_place: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -177,6 +180,7 @@ impl Recorder {
                 exit_code: None,
                 error: None,
                 process: process_identity(std::process::id()),
+                is_data_in_place: false,
             },
             is_scheduled,
             stage: Stage::Preparing,
@@ -207,10 +211,19 @@ impl Recorder {
             self.replaced = self.own_file().and_then(|name| self.read(name));
         }
         self.stage = stage;
-        if stage == Stage::Settled {
+        if stage < Stage::Settled {
+            if self.own_file().is_some() {
+                self.save();
+            }
+        } else if self.own_file().is_some() && !self.record.operation.is_remote {
+            // The start of the server and of its timers remains, which is a setup. One of the two records is always open.
+            self.record.is_data_in_place = true;
+            self.write(OPEN_SETUP, &self.record);
+            if self.role() != Role::Setup {
+                self.remove(OPEN_RESTORE);
+            }
+        } else {
             self.close_superseded();
-        } else if self.own_file().is_some() {
-            self.save();
         }
     }
 
@@ -406,6 +419,7 @@ mod tests {
             let is_open = match (role, stage) {
                 (Role::Restore, Stage::Changing) => exit != Some(Exit::Done),
                 (Role::Restore, Stage::Confirmed) | (Role::Setup | Role::Recovery, Stage::Changing) => exit.is_none(),
+                (Role::Restore | Role::Recovery | Role::Setup, Stage::Settled) => exit.is_none(),
                 _ => false,
             };
             let expected = Vec::from_iter(is_open.then_some(role));
@@ -425,7 +439,7 @@ mod tests {
                 Role::Recovery => has_decided || (stage == Stage::Changing && exit.is_some()),
                 _ => false,
             };
-            let is_open = open_roles(dir.path()).contains(&Role::Restore);
+            let is_open = dir.path().join(OPEN_RESTORE).exists();
             assert_eq!(is_open, !is_closed, "{role:?} {stage:?} {exit:?}");
         }
     }

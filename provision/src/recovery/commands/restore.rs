@@ -11,9 +11,9 @@ use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::output::Output;
 use crate::recovery::cluster::stored::Wanted;
 use crate::recovery::cluster::{self, Task};
-use crate::recovery::host::ThisHost;
 use crate::recovery::host::rebuild::{LocationArguments, Rebuild};
 use crate::recovery::host::selection::SourceArguments;
+use crate::recovery::host::{ThisHost, refuse_restore_of_serving_member};
 use crate::recovery::pipeline;
 use crate::recovery::request::{Goal, Request};
 
@@ -55,14 +55,25 @@ pub(crate) fn run(
         arguments.source.require_same_on_all_hosts()?;
     }
 
+    // The advice of this refusal stops the cluster, so it must not precede an error in the arguments or in the backup.
+    let refusal = if arguments.plan {
+        None
+    } else {
+        refuse_restore_of_serving_member(&rebuild).err()
+    };
     let request = Request {
         goal: arguments.source.goal(),
         is_plan: arguments.plan,
         from_cluster: None,
-        confirmation: arguments.confirm.clone(),
+        confirmation: if refusal.is_some() {
+            None
+        } else {
+            arguments.confirm.clone()
+        },
         consents: arguments.allow.clone(),
     };
     let mut host = ThisHost::new(global, &request, &rebuild, Some(&arguments.source));
+    host.refusal = refusal;
     pipeline::run(&mut host, &request, output)
 }
 

@@ -42,6 +42,8 @@ pub(super) struct ThisHost<'a> {
     /// The host's member before any change.
     own: Option<Member>,
     preview: Option<RestorePreview>,
+    /// Why a restore cannot run. The run then only verifies the named data, and ends with this.
+    pub(super) refusal: Option<CommandError>,
     rebuilt: Option<Rebuilt>,
     /// Dropped before the locks, which protect its files.
     data: Option<HostData>,
@@ -62,6 +64,7 @@ impl<'a> ThisHost<'a> {
             wanted,
             own: None,
             preview: None,
+            refusal: None,
             rebuilt: None,
             data: None,
             locks: Locks::default(),
@@ -78,22 +81,6 @@ impl<'a> ThisHost<'a> {
     fn must_join(&self, decision: &Decision) -> bool {
         let is_empty = self.own.as_ref().is_some_and(|own| own.condition == Condition::Empty);
         decision.way != Way::Rebuild && (is_empty || decision.replaces_data())
-    }
-
-    /// A restore on one host cannot stop the other members, so the operator must have stopped all of them.
-    fn refuse_restore_of_serving_member(&self) -> Result<(), CommandError> {
-        if self.request.goal.is_restore()
-            && let Some(description) = self.rebuild.member.describe_if_has_leader()
-        {
-            let url = self.rebuild.spec.local_client();
-            let cause = format!("the server answers at {url} ({description}), and a restore would replace its data");
-            let stop = shell_command!["systemctl", "disable", "--now", "holdfast.service"];
-            return Err(CommandError::refused(cause).hint(Hint::run(
-                "to restore anyway, first run on all hosts of the cluster",
-                stop,
-            )));
-        }
-        Ok(())
     }
 
     /// The operator's consent counts as soon as it is in the file, because `apply` may need a quorum.
@@ -172,7 +159,11 @@ impl<'a> ThisHost<'a> {
 
     /// A backup can be verified on a host that is not set up, so this plan does not end at the setup.
     fn previews_restore(&self) -> bool {
-        self.request.is_plan && self.request.goal.is_restore()
+        self.is_read_only() && self.request.goal.is_restore()
+    }
+
+    fn is_read_only(&self) -> bool {
+        self.request.is_plan || self.refusal.is_some()
     }
 }
 
@@ -183,13 +174,12 @@ impl Target for ThisHost<'_> {
 
     fn observe(&mut self) -> Result<Situation, CommandError> {
         self.refuse_open_store()?;
-        if self.request.is_plan {
+        if self.is_read_only() {
             if !self.previews_restore() {
                 units::require_comparable(self.rebuild)?;
             }
             self.locks.take_for_reading(self.rebuild)?;
         } else {
-            self.refuse_restore_of_serving_member()?;
             self.locks.take(self.global, self.rebuild)?;
         }
         let situation = self.situation();
@@ -238,7 +228,9 @@ impl Target for ThisHost<'_> {
     }
 
     fn probe_members(&self, _host: &str, stopping: &[String]) -> Result<Vec<Contact>, CommandError> {
-        self.refuse_restore_of_serving_member()?;
+        if self.request.goal.is_restore() {
+            refuse_restore_of_serving_member(self.rebuild)?;
+        }
         let selected = self.data.as_ref().and_then(|data| data.snapshot.as_ref().ok());
         self.rebuild.probe_members(stopping, selected)
     }
@@ -252,6 +244,9 @@ impl Target for ThisHost<'_> {
     }
 
     fn complete_plan(&mut self, plan: &mut Plan, decision: &Decision) -> Result<(), CommandError> {
+        if let Some(refusal) = self.refusal.take() {
+            return Err(refusal);
+        }
         let ThisHost { rebuild, global, .. } = *self;
         if self.must_join(decision) && !rebuild.member.has_service() {
             return Err(CommandError::usage(
@@ -400,6 +395,18 @@ impl Target for ThisHost<'_> {
         }
         Ok(exit)
     }
+}
+
+/// A restore on one host cannot stop the other members, so the operator must have stopped all of them.
+pub(super) fn refuse_restore_of_serving_member(rebuild: &Rebuild<'_>) -> Result<(), CommandError> {
+    let Some(description) = rebuild.member.describe_if_has_leader() else {
+        return Ok(());
+    };
+    let url = rebuild.spec.local_client();
+    let cause = format!("the server answers at {url} ({description}), and a restore would replace its data");
+    let stop = shell_command!["systemctl", "disable", "--now", "holdfast.service"];
+    let hint = Hint::run("to restore anyway, first run on all hosts of the cluster", stop);
+    Err(CommandError::refused(cause).hint(hint))
 }
 
 fn exit_of_recovery(diagnosis: &Diagnosis) -> Exit {
