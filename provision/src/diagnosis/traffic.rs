@@ -1,5 +1,7 @@
 //! What a member has seen of its clients and of its links. The fields mean the same as those of `ConditionsResponse`.
 
+use std::net::IpAddr;
+
 use proto::holdfastpb;
 use provision_base::text::pluralize;
 use schemars::JsonSchema;
@@ -42,6 +44,8 @@ pub(crate) struct ServedUser {
     pub(crate) break_seconds: u64,
     /// Whether a connection stopped responding when the silence began.
     pub(crate) is_connection_lost: bool,
+    /// The last few from which it has connected.
+    pub(crate) addresses: Vec<IpAddr>,
 }
 
 impl From<&holdfastpb::RecentTraffic> for RecentTraffic {
@@ -72,6 +76,7 @@ impl From<&holdfastpb::ServedUser> for ServedUser {
             served_seconds: user.served_seconds,
             break_seconds: user.break_seconds,
             is_connection_lost: user.is_connection_lost,
+            addresses: user.addresses.iter().flat_map(|text| text.parse()).collect(),
         }
     }
 }

@@ -80,7 +80,7 @@ cause_degradation() {
     GENERATOR=$(cksum <<<"$1" | cut -d ' ' -f 1)
     start_writer
     wait_for_writes 10
-    pick loss loss lockout lockout lockout upstream_lockout starvation slow_disk
+    pick loss loss lockout lockout lockout upstream_lockout starvation slow_disk large_packets
     case $PICKED in
     loss)
         pick 30 40 50 60
@@ -88,13 +88,26 @@ cause_degradation() {
         firewall db-3 "numgen random mod 100 < $PICKED drop"
         person_can open_firewall db-3
         ;;
-    lockout) lockout_fault db-3 ;;
+    lockout)
+        lockout_fault db-3
+        restart_sometimes
+        ;;
     upstream_lockout)
         # Without nft, the hosts cannot see the rule, as with a firewall of the network. Only the silence shows.
         sleep "$STEADY_SECONDS"
         note_fault "drop the packets to the client port outside ${NODES[*]}"
         block_port 2379 drop "${NODES[@]}"
         person_can open_firewall "${NODES[@]}"
+        restart_sometimes
+        sleep "$((SILENT_SECONDS - NOTICE_SECONDS))"
+        ;;
+    large_packets)
+        # As with a wrong MTU. An idle watch stays alive, while every handshake hangs.
+        as_client "https://$(address db-3):2379" timeout 150 "$HOLDFAST" watch /load/idle >/dev/null 2>&1 &
+        sleep 2
+        note_fault "drop the large packets to the client port of db-3"
+        firewall db-3 "tcp dport 2379 meta length > 576 drop"
+        person_can open_firewall db-3
         sleep "$((SILENT_SECONDS - NOTICE_SECONDS))"
         ;;
     starvation)
@@ -106,6 +119,16 @@ cause_degradation() {
         alternate "fsfreeze --freeze $WORK/db-3$DATA" "thaw_disks db-3"
         ;;
     esac
+}
+
+# An operator tries that first, and it must not pass for the cure.
+restart_sometimes() {
+    pick yes no
+    [ "$PICKED" = yes ] || return 0
+    # The member stores what it has seen every five seconds.
+    sleep 11
+    echo "fault: restart the server of db-3"
+    on db-3 systemctl restart holdfast
 }
 
 # lockout_fault NODE: the host itself keeps the application out, which runs at the address of the bridge.
@@ -352,7 +375,12 @@ owner_fault() {
 port_fault() {
     note_fault "take the client port of $1"
     on "$1" systemd-run --quiet --collect --unit=squatter systemd-socket-activate --accept --listen=0.0.0.0:2379 /bin/true || true
-    person_can on "$1" systemctl stop squatter
+    person_can free_port "$1"
+}
+
+# A reboot for another fault may have freed it already.
+free_port() {
+    on "$1" systemctl stop squatter || true
 }
 
 remove_file() {

@@ -24,6 +24,7 @@ use super::cancel_throttle::CancelThrottle;
 use super::client_certificate::ClientCertificate;
 use super::connection_workers::{ConnectionWorkers, WorkerSlot};
 use super::connections::ConnectionSlots;
+use super::endpoints::StatusProvider;
 use super::half_close;
 use super::head_timer::{HeadTimer, ReceivedBytes};
 use super::http2::unary::FastPath;
@@ -41,7 +42,6 @@ use super::{BoxError, Distrust};
 use crate::rpc::response_memory::{MemoryPermit, detect_slow_reader};
 use crate::sys::clock;
 use crate::sys::memory_budget::MemoryBudget;
-use crate::telemetry::recent_traffic::SegmentCounts;
 use crate::telemetry::served_users::UserFlags;
 
 /// Maximum size of the headers of a request. The largest headers are authentication tokens.
@@ -122,13 +122,13 @@ pub(super) fn calls_runtime(workers: Option<&ConnectionWorkers>) -> Handle {
 }
 
 /// Accepts connections and serves each in its own task until `shutdown` completes. Then waits for the connection tasks,
-/// and aborts any task that takes too long. Only a listener for clients has `client_segments`.
+/// and aborts any task that takes too long. Only a listener for clients has a `provider`, whose metrics get its traffic.
 pub(crate) async fn accept_all<H, R, B>(
     listener_config: ListenerConfig,
     shutdown: impl Future<Output = ()>,
     handle: H,
     unary: Option<FastPath>,
-    client_segments: Option<Arc<SegmentCounts>>,
+    provider: Option<Arc<dyn StatusProvider>>,
 ) where
     H: Fn(Request<RequestBody>) -> R + Clone + Send + 'static,
     R: Future<Output = Response<B>> + Send + 'static,
@@ -169,7 +169,7 @@ pub(crate) async fn accept_all<H, R, B>(
             let now = clock::monotonic();
             if warned.is_none_or(|at| now - at >= LIMIT_WARNING_INTERVAL) {
                 warned = Some(now);
-                tracing::warn!(
+                tracing::error!(
                     address = listener.address(),
                     limit = slots.total(),
                     "remote-addr" = from.map(|from| from.to_string()),
@@ -194,7 +194,7 @@ pub(crate) async fn accept_all<H, R, B>(
             request_memory: slots.request_memory(),
             refuses_http2,
             monitor: Arc::default(),
-            client_segments: client_segments.clone(),
+            provider: provider.clone(),
         };
         let served = serve_socket(stream, context, limits, handle.clone(), unary.clone());
         tasks.spawn(async move {
@@ -234,7 +234,7 @@ struct HandshakeContext {
     workers: Option<ConnectionWorkers>,
     refuses_http2: bool,
     monitor: Arc<ConnectionMonitor>,
-    client_segments: Option<Arc<SegmentCounts>>,
+    provider: Option<Arc<dyn StatusProvider>>,
 }
 
 impl HandshakeContext {
@@ -249,13 +249,25 @@ impl HandshakeContext {
         }
     }
 
+    /// Counts a failed handshake, unless it is that of a stranger, such as a scanner.
+    fn count_failure(&self, started: Instant) {
+        let (Some(provider), Some(from)) = (&self.provider, self.from) else {
+            return;
+        };
+        let metrics = provider.metrics();
+        if metrics.served_users.has_address(from.ip()) {
+            let duration = clock::monotonic() - started;
+            metrics.requests.outcomes.count_failed_handshake(duration);
+        }
+    }
+
     /// The worker threads for a connection that starts with these bytes, if there are any.
     fn workers_for(&self, first_bytes: &[u8]) -> Option<&ConnectionWorkers> {
         self.workers.as_ref().filter(|it| (it.selects)(first_bytes))
     }
 
     fn accepted(self, certificate: Option<ClientCertificate>, user: Option<Arc<UserFlags>>) -> ConnectionContext {
-        if self.client_segments.is_some() {
+        if self.provider.is_some() {
             self.monitor.identify(Remote::Client(user));
         }
         ConnectionContext {
@@ -299,7 +311,9 @@ async fn serve_socket<H, R, B>(
     B::Error: Into<BoxError>,
 {
     let refuses_http2 = context.refuses_http2;
-    let monitored = MonitoredConnection::new(stream, context.monitor.clone(), context.client_segments.clone());
+    let segments = context.provider.as_ref();
+    let segments = segments.map(|provider| provider.metrics().traffic.client_segments.clone());
+    let monitored = MonitoredConnection::new(stream, context.monitor.clone(), segments);
     let mut stream = SniffedStream::new(monitored);
     let tls = match context.encryption.clone() {
         Encryption::Off => None,
@@ -339,13 +353,14 @@ async fn serve_socket<H, R, B>(
         let stream = SniffedStream::new(stream).detect_http_version().await?;
         Ok::<_, io::Error>((client, trusted, stream))
     };
+    let started = clock::monotonic();
     let (client, trusted, mut stream) = match context.finish(handshake).await {
         Some(Ok(handshake)) => handshake,
         Some(Err(error)) => {
             tls.log_rejection(from, &error);
-            return;
+            return context.count_failure(started);
         }
-        None => return,
+        None => return context.count_failure(started),
     };
     if refuses_http2 && is_http2(stream.first_bytes()) {
         return Box::pin(close_gracefully(stream)).await;
@@ -364,7 +379,7 @@ async fn serve_socket<H, R, B>(
     let workers = context.workers_for(stream.first_bytes());
     let (encrypted, _) = stream.get_mut().get_mut();
     let slot = assign_worker(workers, encrypted.get_mut());
-    let user = tls.connect_user(certificate.as_ref());
+    let user = tls.connect_user(certificate.as_ref(), from);
     let (stop, own_stop) = watch::channel(false);
     let mut listener_stop = std::mem::replace(&mut context.stop, own_stop);
     let accepted = context.accepted(certificate, user);

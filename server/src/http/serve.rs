@@ -95,7 +95,7 @@ pub(crate) async fn serve<G, B>(
             }),
         });
     let calls = calls_runtime(listener_config.workers.as_ref());
-    let segments = provider.metrics().traffic.client_segments.clone();
+    let for_traffic = provider.clone();
     let handle = move |request: Request<RequestBody>| {
         if !gateway::waits_indefinitely(&request) {
             HalfClose::allow(&request);
@@ -103,7 +103,7 @@ pub(crate) async fn serve<G, B>(
         let (grpc, provider, policy) = (grpc.clone(), provider.clone(), policy.clone());
         client_request(grpc, provider, policy, calls.clone(), request)
     };
-    accept_all(listener_config, shutdown, handle, unary, Some(segments)).await;
+    accept_all(listener_config, shutdown, handle, unary, Some(for_traffic)).await;
 }
 
 /// Serves only metrics and health checks until `shutdown` completes.

@@ -167,10 +167,16 @@ impl Tls {
     }
 
     /// The flags of the user with this certificate, if the listener records its users.
-    pub(super) fn connect_user(&self, certificate: Option<&ClientCertificate>) -> Option<Arc<UserFlags>> {
-        self.served_users
-            .as_ref()?
-            .connect(&certificate?.common_name, clock::monotonic())
+    pub(super) fn connect_user(
+        &self,
+        certificate: Option<&ClientCertificate>,
+        from: Option<SocketAddr>,
+    ) -> Option<Arc<UserFlags>> {
+        self.served_users.as_ref()?.connect(
+            &certificate?.common_name,
+            from.map(|from| from.ip()),
+            clock::monotonic(),
+        )
     }
 
     /// Takes over the certificate of a completed handshake. `verifier` is the one that came with its acceptor.

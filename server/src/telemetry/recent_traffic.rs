@@ -31,6 +31,15 @@ pub(crate) struct RequestOutcomes {
 }
 
 impl RequestOutcomes {
+    /// A handshake that hangs until it fails stands for the request that it has prevented. Probes of a port and rejected
+    /// certificates end at once.
+    pub(crate) fn count_failed_handshake(&self, duration: Duration) {
+        if duration > SLOW {
+            self.all.inc();
+            self.failed.inc();
+        }
+    }
+
     pub(crate) fn count(&self, call: &CompletedCall<'_>, code: Code) {
         if !should_be_quick(call) {
             return;

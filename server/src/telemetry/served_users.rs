@@ -3,17 +3,21 @@
 //! A user is the common name of a client's certificate. Connections only set its flags, and a periodic sample turns the
 //! flags into times.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use proto::holdfastpb::ServedUser;
+use serde::{Deserialize, Serialize};
 
 /// Bounds the memory. Beyond it, the user without a connection that has been silent for the longest time is dropped.
 const USERS_MAX: usize = 512;
 /// The limit of X.509 for a common name.
 const NAME_CHARS_MAX: usize = 64;
+/// How many addresses of a user are remembered.
+const ADDRESSES_MAX: usize = 8;
 /// A longer pause is a break.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// A break is remembered for one or two such periods: longer than the pause of a weekly job.
@@ -53,16 +57,48 @@ struct User {
     breaks: [Duration; 2],
     period_start: Instant,
     is_connection_lost: bool,
+    /// The most recent first.
+    addresses: VecDeque<IpAddr>,
+}
+
+/// What a restart keeps of a user, so that it does not pass for the cure of a lockout. The time in which the member is
+/// down counts as neither service nor silence.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredUser {
+    silent_seconds: u64,
+    served_seconds: u64,
+    break_seconds: u64,
+    is_connection_lost: bool,
+    addresses: BTreeSet<IpAddr>,
+}
+
+/// Rounds down by less than a quarter, so that a growing time seldom changes what is stored.
+fn coarse(seconds: u64) -> u64 {
+    let dropped_bits = seconds.checked_ilog2().unwrap_or(0).saturating_sub(2);
+    seconds >> dropped_bits << dropped_bits
 }
 
 impl User {
-    fn new(now: Instant, longest_break: Duration) -> User {
+    fn new(now: Instant) -> User {
         User {
             flags: Arc::default(),
             served: None,
-            breaks: [longest_break, Duration::ZERO],
+            breaks: Default::default(),
             period_start: now,
             is_connection_lost: false,
+            addresses: VecDeque::new(),
+        }
+    }
+
+    /// Continues `stored` from `started`. The user may have connected already.
+    fn resume(&mut self, stored: &StoredUser, started: Instant) {
+        let last = started.checked_sub(Duration::from_secs(stored.silent_seconds));
+        let since = last.and_then(|last| last.checked_sub(Duration::from_secs(stored.served_seconds)));
+        self.served = since.zip(last);
+        self.breaks[0] = Duration::from_secs(stored.break_seconds);
+        self.is_connection_lost = stored.is_connection_lost;
+        if self.addresses.is_empty() {
+            self.addresses.extend(stored.addresses.iter().take(ADDRESSES_MAX));
         }
     }
 
@@ -111,7 +147,7 @@ impl ServedUsers {
     }
 
     /// The flags for a new connection; `None` if too many other users are connected.
-    pub(crate) fn connect(&self, name: &str, now: Instant) -> Option<Arc<UserFlags>> {
+    pub(crate) fn connect(&self, name: &str, from: Option<IpAddr>, now: Instant) -> Option<Arc<UserFlags>> {
         let name: String = name.chars().take(NAME_CHARS_MAX).collect();
         let mut users = self.users();
         if users.len() >= USERS_MAX && !users.contains_key(&name) {
@@ -120,8 +156,18 @@ impl ServedUsers {
             let oldest = oldest.clone();
             users.remove(&oldest);
         }
-        let user = users.entry(name).or_insert_with(|| User::new(now, Duration::ZERO));
+        let user = users.entry(name).or_insert_with(|| User::new(now));
+        if let Some(from) = from {
+            user.addresses.retain(|known| *known != from);
+            user.addresses.push_front(from);
+            user.addresses.truncate(ADDRESSES_MAX);
+        }
         Some(user.flags.clone())
+    }
+
+    /// Whether a user has recently connected from `address`.
+    pub(crate) fn has_address(&self, address: IpAddr) -> bool {
+        self.users().values().any(|user| user.addresses.contains(&address))
     }
 
     /// Must be called several times within [`PAUSE_MAX`].
@@ -143,29 +189,48 @@ impl ServedUsers {
                 served_seconds: last.saturating_duration_since(since).as_secs(),
                 break_seconds: user.break_seconds(),
                 is_connection_lost: user.is_connection_lost,
+                addresses: user.addresses.iter().map(IpAddr::to_string).collect(),
             })
         });
         served.collect()
     }
 
-    /// The longest break in seconds of each user that has had one.
-    pub(crate) fn breaks(&self) -> BTreeMap<String, u64> {
+    /// The users that have been served, by name.
+    pub(crate) fn to_stored(&self, now: Instant) -> BTreeMap<String, StoredUser> {
         let users = self.users();
-        let with_break = users.iter().filter(|(_, user)| user.break_seconds() > 0);
-        with_break
-            .map(|(name, user)| (name.clone(), user.break_seconds()))
-            .collect()
+        let stored = users.iter().filter_map(|(name, user)| {
+            let (since, last) = user.served?;
+
+            // The silence between the requests of a steady user would change with every sample.
+            let silence = now.saturating_duration_since(last);
+            let stored = StoredUser {
+                silent_seconds: if silence > PAUSE_MAX {
+                    coarse(silence.as_secs())
+                } else {
+                    0
+                },
+                served_seconds: coarse(last.saturating_duration_since(since).as_secs()),
+                break_seconds: user.break_seconds(),
+                is_connection_lost: user.is_connection_lost,
+                addresses: user.addresses.iter().copied().collect(),
+            };
+            Some((name.clone(), stored))
+        });
+        stored.collect()
     }
 
-    /// Adds the [`ServedUsers::breaks`] of an earlier process.
-    pub(crate) fn add_breaks(&self, breaks: &BTreeMap<String, u64>) {
+    /// Adds the [`ServedUsers::to_stored`] of an earlier process. A user that has been sampled since keeps only its break.
+    pub(crate) fn resume(&self, stored: &BTreeMap<String, StoredUser>) {
         let mut users = self.users();
-        for (name, seconds) in breaks {
-            let length = Duration::from_secs(*seconds);
-            if let Some(user) = users.get_mut(name) {
-                user.breaks[0] = user.breaks[0].max(length);
-            } else if users.len() < USERS_MAX {
-                users.insert(name.clone(), User::new(self.started, length));
+        for (name, stored) in stored {
+            if users.len() >= USERS_MAX && !users.contains_key(name) {
+                continue;
+            }
+            let user = users.entry(name.clone()).or_insert_with(|| User::new(self.started));
+            if user.served.is_none() {
+                user.resume(stored, self.started);
+            } else {
+                user.breaks[0] = user.breaks[0].max(Duration::from_secs(stored.break_seconds));
             }
         }
     }
@@ -190,7 +255,7 @@ mod tests {
     impl Member {
         fn start() -> Member {
             let users = ServedUsers::new(clock::monotonic());
-            let flags = users.connect("app", users.started).unwrap();
+            let flags = users.connect("app", None, users.started).unwrap();
             Member { users, flags }
         }
 
@@ -236,13 +301,35 @@ mod tests {
     }
 
     #[test]
-    fn break_survives_a_restart() {
-        let (first, second) = (Member::start(), Member::start());
-        first.serve(DAY, 600);
-        second.users.add_breaks(&first.users.breaks());
-        assert!(second.users.report(second.at(0)).is_empty());
-        second.serve(10, 600);
-        assert_eq!(second.report(610), (0, 600, DAY));
+    fn restart_ends_neither_a_service_nor_a_silence() {
+        let first = Member::start();
+        first.users.connect("app", Some([10, 0, 0, 7].into()), first.at(0));
+        first.serve(DAY, 640);
+        let restarted_at = |second| {
+            let second_process = Member::start();
+            second_process.users.resume(&first.users.to_stored(first.at(second)));
+            second_process
+        };
+
+        let served_again = restarted_at(DAY + 650);
+        served_again.serve(10, 50);
+        assert_eq!(served_again.report(60), (0, 700, DAY));
+
+        let locked_out = restarted_at(DAY + 640 + 80);
+        assert_eq!(locked_out.report(60), (140, 640, DAY));
+        assert!(locked_out.users.has_address([10, 0, 0, 7].into()));
+    }
+
+    #[test]
+    fn steady_user_seldom_changes_what_is_stored() {
+        let member = Member::start();
+        let mut versions = Vec::new();
+        for second in (0..DAY).step_by(20) {
+            member.serve(second, 0);
+            versions.push(member.users.to_stored(member.at(second + second % 15)));
+        }
+        versions.dedup();
+        assert!(versions.len() < 60, "{}", versions.len());
     }
 
     #[test]
@@ -263,7 +350,7 @@ mod tests {
         let member = Member::start();
         member.serve(0, 0);
         for number in 0..2 * USERS_MAX {
-            let flags = member.users.connect(&number.to_string(), member.at(1));
+            let flags = member.users.connect(&number.to_string(), None, member.at(1));
             flags.unwrap().mark_served();
         }
         let report = member.users.report(member.at(2));

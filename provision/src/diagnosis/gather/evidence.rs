@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use proto::holdfastpb::{ClientCertificate, ClientIssuer};
+use proto::holdfastpb::ClientCertificate;
 
 use super::{ACCEPT_TIMEOUT, TIMEOUT};
 use crate::applications::{ManagedUser, single_host};
@@ -17,6 +17,7 @@ use crate::config::{ClientEntry, Host, HttpUrl, Spec};
 use crate::diagnosis::evidence::{Access, BlockedClient, Verdict};
 use crate::diagnosis::observation::Observed;
 use crate::diagnosis::rules::CRASH_WINDOW;
+use crate::diagnosis::traffic::ServedUser;
 use crate::host::files::lock;
 use crate::host::network::addresses::{missing_address, own_addresses};
 use crate::host::network::admission::{Filter, Filters};
@@ -126,7 +127,7 @@ fn access(spec: &Spec, client: &mut MemberClient, deployed: Option<Vec<ManagedUs
         let closed = filters.blocking_all(&ports, None).map(|filter| (ports[0], filter));
         (
             closed.filter(|_| !has_only_local_applications(spec, &seen, &own)),
-            blocked_clients(&conditions.clients, |address| {
+            blocked_clients(conditions.served.iter().map(ServedUser::from), |address| {
                 let is_local = own.contains(&address) || address.is_loopback();
                 (!is_local).then(|| filters.blocking_all(&ports, Some(address)))?
             }),
@@ -158,22 +159,16 @@ fn has_only_local_applications(spec: &Spec, seen: &[ClientCertificate], own: &BT
 }
 
 /// The clients for each of whose addresses `blocking` finds a filter.
-fn blocked_clients(seen: &[ClientIssuer], blocking: impl Fn(IpAddr) -> Option<Filter>) -> Vec<BlockedClient> {
-    let mut addresses: BTreeMap<&str, Vec<Option<IpAddr>>> = BTreeMap::new();
-    for client in seen {
-        let of_name = addresses.entry(&client.name).or_default();
-        of_name.push(client.address.parse().ok());
-    }
-
+fn blocked_clients(
+    users: impl Iterator<Item = ServedUser>,
+    blocking: impl Fn(IpAddr) -> Option<Filter>,
+) -> Vec<BlockedClient> {
     // Many applications may share a host, and a ruleset may have thousands of rules.
     let mut known = BTreeMap::new();
-    let mut judge = |address: Option<IpAddr>| {
-        let address = address?;
-        Some((address, (*known.entry(address).or_insert_with(|| blocking(address)))?))
-    };
-    let blocked = addresses.into_iter().filter_map(|(name, addresses)| {
+    let mut judge = |address: IpAddr| Some((address, (*known.entry(address).or_insert_with(|| blocking(address)))?));
+    let blocked = users.filter_map(|ServedUser { name, addresses, .. }| {
         let all: Vec<_> = addresses.into_iter().map(&mut judge).collect::<Option<_>>()?;
-        let (name, (address, filter)) = (name.to_owned(), *all.first()?);
+        let (address, filter) = *all.first()?;
         Some(BlockedClient { name, address, filter })
     });
     blocked.collect()
@@ -202,19 +197,18 @@ mod tests {
 
     #[test]
     fn client_is_blocked_only_if_all_its_addresses_are() {
-        let seen = [
-            ("blocked", "10.0.0.1"),
-            ("moved", "10.0.0.1"),
-            ("moved", "10.0.0.2"),
-            ("on-a-unix-socket", ""),
+        let users = [
+            ("blocked", vec![1]),
+            ("moved", vec![2, 1]),
+            ("on-a-unix-socket", vec![]),
         ];
-        let seen = seen.map(|(name, address)| ClientIssuer {
+        let users = users.into_iter().map(|(name, hosts)| ServedUser {
             name: name.to_owned(),
-            address: address.to_owned(),
-            ..ClientIssuer::default()
+            addresses: hosts.into_iter().map(|host| [10, 0, 0, host].into()).collect(),
+            ..ServedUser::default()
         });
         let blocking = |address| (address == IpAddr::from([10, 0, 0, 1])).then_some(Filter::Route);
-        let names = blocked_clients(&seen, blocking).into_iter().map(|client| client.name);
+        let names = blocked_clients(users, blocking).into_iter().map(|client| client.name);
         assert_eq!(Vec::from_iter(names), ["blocked"]);
     }
 }

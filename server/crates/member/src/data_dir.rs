@@ -10,7 +10,7 @@
 //! DATA/member/last-reclaim                when space was last reclaimed
 //! DATA/member/load                        samples of the load, for sizing
 //! DATA/member/origin                      the data from which the log began
-//! DATA/member/user-breaks                 the longest recent break of each user
+//! DATA/member/served-users                when and from where each user was served
 //! DATA/member/v2-at-join                  the cluster's keys of the v2 API, until a join has finished
 //! DATA/member/v2-consent                  that the operator has agreed to drop such keys
 //! DATA/member/v2-skipped                  how far keys of the v2 API need no consent

@@ -56,8 +56,8 @@ struct Record {
 }
 
 impl Record {
-    fn serve(&mut self, started: u64, now: u64) {
-        let (mut since, last) = self.served.unwrap_or((now, started));
+    fn serve(&mut self, now: u64) {
+        let (mut since, last) = self.served.unwrap_or((now, 0));
         if now - last > 30 {
             (since, self.longest_break) = (now, self.longest_break.max(now - last));
         } else if now - since >= 25 * 3600 {
@@ -73,7 +73,7 @@ impl Record {
             silent_seconds: now - last,
             served_seconds: last - since,
             break_seconds: self.longest_break,
-            is_connection_lost: false,
+            ..ServedUser::default()
         })
     }
 }
@@ -93,16 +93,13 @@ fn times_of_doubt(seed: u64, busy_until: u64) -> Vec<u64> {
         if (2 * DAY..25 * DAY).contains(&now) && random.u32(..if is_near_job { 500 } else { 20_000 }) == 0 {
             started = now;
             steps.clear();
-            for record in &mut records {
-                record.served = None;
-            }
         }
 
         let is_busy = now < busy_until && (now > 25 * DAY || random.u32(..4000) > 0);
         let is_job_running = (job_start..job_start + job_seconds).contains(&(now % DAY));
         let activity = [is_busy, is_job_running, random.u32(..10_000) == 0];
         for (record, _) in records.iter_mut().zip(activity).filter(|(_, is_active)| *is_active) {
-            record.serve(started, now);
+            record.serve(now);
         }
 
         // A few requests are slow, also the only one of a quiet period.
