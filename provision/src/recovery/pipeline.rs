@@ -151,7 +151,7 @@ pub(super) fn run(target: &mut dyn Target, request: &Request, output: &Output) -
 
     // 5. Execute.
     for step in &plan.steps {
-        commands::note_data_change();
+        commands::note_data_change()?;
         target.execute(step, &decision)?;
     }
     commands::note_data_in_place();

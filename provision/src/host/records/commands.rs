@@ -6,8 +6,8 @@
 //! | `unfinished-restore.json`, `unfinished-setup.json` | an open record: its command has begun to change the host |
 //! | `failed-reload.json` | the last reload, if it has failed |
 //!
-//! An open record has its own file, so that it can be closed on a full disk. No error of writing is reported, because the
-//! command may be the remedy for that error.
+//! An open record has its own file, so that it can be closed on a full disk. An error of writing stops only a restore,
+//! which needs that directory anyway. Any other command may be the remedy for the error.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -138,16 +138,19 @@ pub(crate) fn note_confirmation() {
 }
 
 /// Precedes the first step of a restore or a recovery.
-pub(crate) fn note_data_change() {
-    with_recorder(|recorder| recorder.advance(Stage::Changing));
+///
+/// # Errors
+/// When a restore cannot open its record. After an interruption, nothing would keep the unwanted data from being started.
+pub(crate) fn note_data_change() -> Result<(), HostError> {
+    let mut result = Ok(());
+    with_recorder(|recorder| result = recorder.begin_data_change());
+    result
 }
 
 /// Like [`note_data_change`], in a request after which the operator's machine must send another.
-pub(crate) fn note_partial_data_change() {
-    with_recorder(|recorder| {
-        recorder.advance(Stage::Changing);
-        recorder.is_continued = true;
-    });
+pub(crate) fn note_partial_data_change() -> Result<(), HostError> {
+    with_recorder(|recorder| recorder.is_continued = true);
+    note_data_change()
 }
 
 /// The member has the data that it is to serve.
@@ -203,6 +206,16 @@ impl Recorder {
         }
     }
 
+    fn begin_data_change(&mut self) -> Result<(), HostError> {
+        // A host that `provision` does not manage has no records.
+        let opens_restore = self.own_file() == Some(OPEN_RESTORE) && self.stage < Stage::Changing;
+        if opens_restore && state_file::may_exist(&self.dir) {
+            self.try_write(OPEN_RESTORE, &self.record)?;
+        }
+        self.advance(Stage::Changing);
+        Ok(())
+    }
+
     fn advance(&mut self, stage: Stage) {
         if stage <= self.stage {
             return;
@@ -218,8 +231,7 @@ impl Recorder {
         } else if self.own_file().is_some() && !self.record.operation.is_remote {
             // The start of the server and of its timers remains, which is a setup. One of the two records is always open.
             self.record.is_data_in_place = true;
-            self.write(OPEN_SETUP, &self.record);
-            if self.role() != Role::Setup {
+            if self.try_write(OPEN_SETUP, &self.record).is_ok() && self.role() != Role::Setup {
                 self.remove(OPEN_RESTORE);
             }
         } else {
@@ -307,9 +319,13 @@ impl Recorder {
     }
 
     fn write(&self, name: &str, content: &impl Serialize) {
+        let _ = self.try_write(name, content);
+    }
+
+    fn try_write(&self, name: &str, content: &impl Serialize) -> Result<(), HostError> {
         let (path, text) = (self.dir.join(name), format!("{:#}\n", serde_json::json!(content)));
         let mode = if name == HISTORY { 0o600 } else { 0o640 };
-        let _ = Ownership::from_parent_dir(&path, mode).and_then(|owner| replace_file(&path, text.as_bytes(), owner));
+        replace_file(&path, text.as_bytes(), Ownership::from_parent_dir(&path, mode)?)
     }
 
     fn remove(&self, name: &str) {
@@ -441,6 +457,19 @@ mod tests {
             };
             let is_open = dir.path().join(OPEN_RESTORE).exists();
             assert_eq!(is_open, !is_closed, "{role:?} {stage:?} {exit:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_restore_needs_its_record() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in [OPEN_RESTORE, OPEN_SETUP] {
+            std::fs::create_dir_all(dir.path().join(name).join("in-the-way")).unwrap();
+        }
+        for role in [Role::Recovery, Role::Restore] {
+            let operation = Operation::starting_now("me".to_owned(), shell_command!["a"], role, false);
+            let begun = Recorder::new(dir.path(), operation, false).begin_data_change();
+            assert_eq!(begun.is_err(), role == Role::Restore);
         }
     }
 

@@ -219,7 +219,7 @@ impl Request for RecoveryStep {
             self,
             RecoveryStep::Stop | RecoveryStep::SaveMember | RecoveryStep::SaveAhead(_)
         ) {
-            commands::note_partial_data_change();
+            commands::note_partial_data_change()?;
         }
         match self {
             RecoveryStep::Stop => on_member(global, Access::None, output, |rebuild| rebuild.member.stop()),
