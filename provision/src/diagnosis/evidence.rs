@@ -115,6 +115,8 @@ pub(crate) enum AccessFix {
     OwnerMode,
     Group,
     GroupMode,
+    /// Its file system is read-only.
+    Mount,
     /// The path is missing, others use it too, or its owner and mode are not the cause.
     Operator,
 }

@@ -364,6 +364,8 @@ pub(crate) struct Backups {
     pub(crate) set_aside: Vec<String>,
     /// The paths of the backups whose metadata cannot be read, each with the cause.
     pub(crate) unreadable: Vec<(String, String)>,
+    /// The directories that the jobs may not write, because they have another owner.
+    pub(crate) with_wrong_owner: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -271,6 +271,12 @@ pub(crate) enum HostError {
 
 impl Failure for SubprocessError {}
 
+/// Whether this process is one of the jobs, which nobody could run as root instead.
+fn is_service_account() -> bool {
+    let user = nix::unistd::User::from_uid(nix::unistd::geteuid());
+    matches!(user, Ok(Some(user)) if user.name == crate::paths::SERVICE_ACCOUNT)
+}
+
 impl Failure for HostError {
     fn kind(&self) -> ErrorKind {
         match self {
@@ -285,6 +291,9 @@ impl Failure for HostError {
             HostError::File { source, .. } => match source.kind() {
                 std::io::ErrorKind::PermissionDenied if nix::unistd::geteuid().is_root() => {
                     advice("the file system refuses this even to root; check its mount options and attributes")
+                }
+                std::io::ErrorKind::PermissionDenied if is_service_account() => {
+                    advice("check the owner and the mode of that path")
                 }
                 std::io::ErrorKind::PermissionDenied => advice("run the command as root"),
                 std::io::ErrorKind::StorageFull => advice("free some disk space"),

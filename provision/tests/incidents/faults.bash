@@ -404,6 +404,14 @@ reinstall_beside_backups() {
     mv --no-target-directory "$WORK/surviving-backups" "$WORK/db-3/var/backups/holdfast"
 }
 
+# give_backups_to_root NODE: as a copy with cp -r does. Without a bucket, the log archive is beside them.
+give_backups_to_root() {
+    sed -i /^backup.remote/d "$WORK/$1/etc/holdfast/provision.toml"
+    expect 0 "" "$1" provision apply --allow disable:backup.remote
+    wait_until test -d "$WORK/$1/var/backups/holdfast/log"
+    on "$1" sh -c 'chown -R root: /var/backups/holdfast/*; ! systemctl start holdfast-backup'
+}
+
 # kill_recovery PATTERN: kills `recover` and its connections after such a line of its output.
 kill_recovery() {
     local recover="provision recover --cluster cluster.toml --confirm $CLUSTER_NAME"

@@ -96,7 +96,7 @@ pub(crate) enum Step {
 
     /// Gives these paths, with all below them, to the server's user.
     OwnTrees(Vec<String>),
-    /// For [`AccessFix::Operator`], it only shows the owners and modes.
+    /// For a fix that needs a person, it only shows the owners and modes.
     GrantAccess(AccessFix, Vec<String>),
 }
 
@@ -238,7 +238,7 @@ fn access_command(fix: AccessFix) -> ShellCommand {
         AccessFix::OwnerMode => shell_command!["chmod", "u+rwX"],
         AccessFix::Group => shell_command!["chgrp", SERVICE_ACCOUNT],
         AccessFix::GroupMode => shell_command!["chmod", "g+rX"],
-        AccessFix::Operator => shell_command!["namei", "-l"],
+        AccessFix::Mount | AccessFix::Operator => shell_command!["namei", "-l"],
     }
 }
 

@@ -4,8 +4,11 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use nix::sys::statvfs::{FsFlags, statvfs};
+
 use super::Observer;
 use crate::config::LeafRole;
+use crate::desired::DirKind;
 use crate::diagnosis::evidence::{AccessFix, DeniedPath};
 use crate::host::{Credentials, HostError, systemd};
 use crate::paths;
@@ -39,6 +42,33 @@ pub(super) fn denied_paths(observer: Observer<'_>, server_process: Option<u32>) 
         }));
     }
     Ok(found)
+}
+
+/// The paths whose owner must change so that the jobs can use the backups and the log archive in `dir`. This only explains a
+/// job's failure, so the caller may ignore an error.
+pub(super) fn backups_with_wrong_owner(dir: &Path) -> Result<Vec<String>, HostError> {
+    let content = DirKind::Backups.content(dir)?;
+    let owner_of = |path: &Path| {
+        let found = path.symlink_metadata().ok()?;
+        found.is_dir().then(|| found.uid())
+    };
+
+    // Any other owner may be the account of another host that shares the directory.
+    let of_root = Vec::from_iter(content.own.iter().filter(|path| owner_of(path) == Some(0)));
+    if of_root.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    // A network file system may show root as the owner, and give access all the same.
+    let account = Credentials::of_account(paths::SERVICE_ACCOUNT)?;
+    let denied = account.denied(of_root.iter().map(|path| (path.as_path(), "rwx")))?;
+    let mut owners = content.own.iter().filter_map(|path| owner_of(path));
+    let is_shared = content.is_shared() || owners.any(|owner| owner != 0 && owner != account.user);
+    if denied.is_empty() || is_shared {
+        Ok(denied.iter().map(|path| path.display().to_string()).collect())
+    } else {
+        Ok(vec![format!("{}/", dir.display())])
+    }
 }
 
 /// The programs and environment files in these properties without which the start would fail. The plan judges our own
@@ -98,9 +128,11 @@ fn fix(observer: Observer<'_>, credentials: &Credentials, path: &Path) -> Access
         AccessFix::Operator
     } else if data_dirs.any(|dir| path.starts_with(dir)) {
         let needed = if is_dir { 0o700 } else { 0o600 };
+        let is_read_only = statvfs(path).is_ok_and(|file_system| file_system.flags().contains(FsFlags::ST_RDONLY));
         match (metadata.uid() == credentials.user, mode & needed == needed) {
             (false, _) => AccessFix::Owner,
             (true, false) => AccessFix::OwnerMode,
+            (true, true) if is_read_only => AccessFix::Mount,
             (true, true) => AccessFix::Operator,
         }
     } else if path.starts_with(paths::CONFIG_DIR) {

@@ -465,6 +465,7 @@ fn backups(
         errors.keep(DiskUsage::without_backups(spec, spec.backup.dir.as_path()).map(|usage| usage.set_aside));
     let is_listed = listed.is_ok();
     let backups = Backups {
+        with_wrong_owner: super::file_access::backups_with_wrong_owner(local.dir).unwrap_or_default(),
         set_aside: set_aside.into_iter().flatten().map(|(path, _)| path).collect(),
         unreadable: if is_listed {
             unreadable_backups(local, errors)

@@ -6,7 +6,7 @@ use provision_base::text::list_words;
 
 use super::server::with_log_lines;
 use super::server_log;
-use super::start::{changes, since_last_start, with_suspects};
+use super::start::{changes, or_undo_suspects, since_last_start, with_suspects};
 use crate::applications::{AccessRules, ManagedUser, WantedAccess, compare_access, implied_users};
 use crate::diagnosis::evidence::{Access, Claim, Evidence, JudgedClaim, Verdict};
 use crate::diagnosis::observation::{Cure, Drift, Observed};
@@ -334,10 +334,12 @@ impl Situation {
 
     fn lost_address(&self, member: &Member, evidence: &Evidence) -> Option<Finding> {
         let address = evidence.access.as_ref().ok()?.lost_address?;
-        let remedy = self.check_again_after("give the host that address again").or(
-            "to keep the new address, give the applications their files again after",
-            Step::APPLY,
-        );
+        let remedy = self
+            .check_again_after("bring its interface up, or give the host that address again")
+            .or(
+                "if it has a new address, give the applications their files again after",
+                Step::APPLY,
+            );
         let (cause, effect) = ("the address in the applications' files is gone", "they cannot connect");
         Some(Finding::on(&member.name, State::AccessDiffers, cause, effect, remedy).detail(address))
     }
@@ -357,7 +359,10 @@ impl Situation {
         let error = evidence.access.as_ref().ok()?.endpoint_error.as_ref()?;
         let remedy = match observation.drift().filter(|drift| drift.describe().is_some()) {
             Some(drift) => drift.remedy().on(&[member]),
-            None => self.check_again_after("check the host's firewall, and the server's certificate"),
+            None => self.check_again_after(or_undo_suspects(
+                "check the host's firewall, and the server's certificate",
+                observation,
+            )),
         };
         let (cause, effect) = (
             "the applications' endpoint does not respond",

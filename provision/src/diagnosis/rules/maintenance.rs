@@ -190,6 +190,16 @@ impl HostRules<'_> {
         self.observation.drift().filter(|drift| !drift.paths.is_empty())?.cure()
     }
 
+    /// Like [`Self::restore_files`], for a job that uses the backups.
+    fn restore_files_and_backups(&self) -> Option<Remedy> {
+        let own_backups = || {
+            let paths = &self.observation.backups.as_ref()?.with_wrong_owner;
+            let chown = Remedy::new(Step::OwnTrees(paths.clone())).note("to give the backups their owner again");
+            (!paths.is_empty()).then_some(chown)
+        };
+        self.restore_files().or_else(own_backups)
+    }
+
     fn full_mounts(&mut self) {
         let has_own_rule = |mount: &&String| self.observation.disks.iter().any(|disk| disk.mount_point == **mount);
         for mount in self.observation.full_mounts.iter().filter(|mount| !has_own_rule(mount)) {
@@ -214,7 +224,7 @@ impl HostRules<'_> {
         } else if let Some(Err(error)) = &extended.archive {
             let log = Remedy::look(Look::Journal("holdfast-archive"));
             let remedy = self
-                .restore_files()
+                .restore_files_and_backups()
                 .unwrap_or(log.note("to look for the cause, if that lasts"));
             self.add(
                 State::Degraded,
@@ -314,7 +324,7 @@ impl HostRules<'_> {
                 .unit(timer)
                 .and_then(|unit| unit.job_failure.as_deref())
         };
-        let restore_files = self.restore_files();
+        let restore_files = self.restore_files_and_backups();
         let retry = |unit| restore_files.clone().unwrap_or_else(|| retry(unit));
         let (backup_failure, drill_failure) = (failure_of(BACKUP_TIMER), failure_of(DRILL_TIMER));
 

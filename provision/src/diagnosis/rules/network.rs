@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use provision_base::text::list_words;
 
 use super::is_explained;
-use super::start::with_suspects;
+use super::start::{or_undo_suspects, with_suspects};
 use crate::client::net::{NoResponse, Reason};
 use crate::config::{HttpUrl, TimeSpan};
 use crate::diagnosis::observation::Probe;
@@ -208,17 +208,21 @@ impl Situation {
             Port::Peer => (self.state_of_absence(), self.effect_of_absence()),
             Port::Client => (State::Network, "clients probably cannot either".to_owned()),
         };
-        let remedy = match error.reason {
-            Reason::Certificate => Remedy::look(Look::Certificates).on(&concerned),
-            Reason::Dns => self.check_again_after("correct the name resolution"),
-            _ => self.check_again_after(format!(
-                "open {} in the firewalls on both sides, or repair the network",
-                port.describe(probe)
-            )),
-        };
 
         // The server's unit can filter connections too.
         let target = targets[0].observation.as_ref();
+        let open_port = format!(
+            "open {} in the firewalls on both sides, or repair the network",
+            port.describe(probe)
+        );
+        let remedy = match error.reason {
+            Reason::Certificate => Remedy::look(Look::Certificates).on(&concerned),
+            Reason::Dns => self.check_again_after("correct the name resolution"),
+            _ => match target {
+                Some(target) => self.check_again_after(or_undo_suspects(&open_port, target)),
+                None => self.check_again_after(open_port),
+            },
+        };
         Finding::about(
             &concerned,
             state,

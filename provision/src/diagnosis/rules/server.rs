@@ -3,7 +3,7 @@
 use nix::errno::Errno;
 
 use super::server_log;
-use super::start::{since_last_start, with_suspects};
+use super::start::{has_suspects, with_suspects};
 use crate::client::net::Reason;
 use crate::diagnosis::{Condition, Finding, Look, Member, Observation, Remedy, Situation, State, Step};
 use crate::host::systemd::UnitReport;
@@ -142,9 +142,7 @@ fn explain_failure(observation: &Observation, server: &UnitReport, start: Remedy
     }
 
     // A start uses the unit as systemd has last loaded it.
-    let has_suspects =
-        since_last_start(observation).is_some_and(|since| !since.changes.is_empty() || !since.drop_ins.is_empty());
-    let action = if has_suspects {
+    let action = if has_suspects(observation) {
         "correct the cause, which may be among those, and run systemctl daemon-reload"
     } else {
         "correct that, if it still applies"

@@ -147,6 +147,7 @@ fn lack_of_access(observation: &Observation) -> Option<(String, Remedy)> {
 fn describe_denial(denied: &[DeniedPath], paths: &str) -> String {
     match denied.first().map(|first| first.fix) {
         Some(AccessFix::Operator) => format!("the server cannot find or may not use {paths}"),
+        Some(AccessFix::Mount) => format!("the server has {paths} on a read-only file system"),
         _ => format!("the server lacks the permission for {paths}"),
     }
 }
@@ -165,12 +166,13 @@ fn access_remedy(observation: &Observation, denied: &[DeniedPath]) -> Option<(St
         return Some((words, cure));
     }
 
-    if fix == AccessFix::Operator {
-        let action = format!("make {words} available to the server's user");
-        return Some((words, Remedy::look(Look::Status(None)).after(action)));
-    }
-    let paths = paths.into_iter().cloned().collect();
-    Some((words, Remedy::new(Step::GrantAccess(fix, paths))))
+    let check_again = Remedy::look(Look::Status(None));
+    let remedy = match fix {
+        AccessFix::Operator => check_again.after(format!("make {words} available to the server's user")),
+        AccessFix::Mount => check_again.after("check the disk, and mount it writable"),
+        _ => Remedy::new(Step::GrantAccess(fix, paths.into_iter().cloned().collect())),
+    };
+    Some((words, remedy))
 }
 
 pub(super) fn since_last_start(observation: &Observation) -> Option<&SinceLastStart> {
@@ -185,6 +187,19 @@ pub(super) fn changes(observation: &Observation) -> Option<String> {
         shown.push(format!("{} more", changes.len() - CHANGES_SHOWN));
     }
     (!shown.is_empty()).then(|| format!("changed since the last good start: {}", list_words(&shown)))
+}
+
+/// What a person must do about a cause that is only likely, if the operator has changed the unit.
+pub(super) fn or_undo_suspects(action: &str, observation: &Observation) -> String {
+    if has_suspects(observation) {
+        format!("{action}, or else undo those settings and restart the server")
+    } else {
+        action.to_owned()
+    }
+}
+
+pub(super) fn has_suspects(observation: &Observation) -> bool {
+    since_last_start(observation).is_some_and(|since| !since.changes.is_empty() || !since.drop_ins.is_empty())
 }
 
 /// The detail of a failure whose cause is unknown: `symptom`, the changes, and the operator's other drop-ins.

@@ -177,6 +177,7 @@ fn every_form_names_a_warning() {
     });
     warns("the last restore drill has failed", |host| {
         host.backups = Some(Backups {
+            with_wrong_owner: Vec::new(),
             unreadable: Vec::new(),
             count: 0,
             newest: Ok(None),
