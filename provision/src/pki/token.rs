@@ -14,6 +14,7 @@ use super::authority::random_bytes;
 use super::{CertDir, PkiError, cert_dir};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::is_certificate_name;
+use crate::host::clock::doubt::{ClockReading, TIME_ZONE_ERROR};
 use crate::host::records::state_file;
 
 const TOKEN_PREFIX: &str = "NT1";
@@ -218,6 +219,17 @@ impl StoredToken {
     pub(crate) fn is_valid(&self, now: u64) -> bool {
         now < self.ends && self.failures < FAILURES_MAX
     }
+
+    /// Whether the token has expired even if the clock is wrong.
+    fn has_surely_expired(&self, clock: ClockReading, is_synchronised: bool) -> bool {
+        if is_synchronised && clock.jump().is_none() {
+            return self.ends <= clock.now;
+        }
+
+        // The clock of another machine has set a seed's expiry, and this one may have been ahead since its first boot.
+        let is_dated_elsewhere = self.seed == Some(SeedUse::Unused);
+        !is_dated_elsewhere && self.ends.saturating_add(TIME_ZONE_ERROR) <= clock.earliest()
+    }
 }
 
 impl TokenStore {
@@ -241,7 +253,29 @@ impl TokenStore {
         Ok(state_file::read(&path)?.unwrap_or_default())
     }
 
-    /// Creates a token. Expired ones are removed only to make room, because a wrong clock may have ended them.
+    /// Deletes the expired tokens, so that a clock that is set back cannot revive them.
+    ///
+    /// # Errors
+    /// When the file cannot be read, locked or written.
+    pub(crate) fn delete_expired(
+        dir: &CertDir,
+        clock: ClockReading,
+        is_synchronised: impl FnOnce() -> bool,
+    ) -> Result<(), PkiError> {
+        // Most hosts have no expired token, and many have no directory for tokens.
+        if TokenStore::read(dir)?.tokens.iter().all(|token| clock.now < token.ends) {
+            return Ok(());
+        }
+
+        let is_synchronised = is_synchronised();
+        TokenStore::update(dir, |store| {
+            store
+                .tokens
+                .retain(|token| !token.has_surely_expired(clock, is_synchronised));
+        })
+    }
+
+    /// Creates a token. It removes expired ones only to make room, because a wrong clock may have ended them.
     ///
     /// # Errors
     /// When there are too many tokens, or an allowed name is invalid.
@@ -473,6 +507,38 @@ mod tests {
             Err(TokenRejection::Unknown)
         );
         assert_eq!(redeem(&mut tokens, &token, "n2", "x", 99), Ok(()));
+    }
+
+    #[test]
+    fn expired_token_stays_expired_when_the_clock_is_set_back() {
+        let works_again = |seed: Option<SeedUse>, clock: ClockReading, is_synchronised: bool| {
+            let temporary = tempfile::tempdir().expect("temporary directory");
+            let dir = CertDir::new(&temporary.path().join("pki"), crate::pki::FileOwner::current_user());
+            let (mut tokens, token) = created(&["*"], 1);
+            tokens.tokens[0].seed = seed;
+            dir.create(false).expect("directory");
+            TokenStore::update(&dir, |store| *store = tokens).expect("written");
+
+            TokenStore::delete_expired(&dir, clock, || is_synchronised).expect("written");
+            redeem(&mut TokenStore::read(&dir).expect("read"), &token, "n2", "x", 99).is_ok()
+        };
+        let late = 100 + TIME_ZONE_ERROR;
+        assert!(!works_again(None, 100.into(), true));
+        assert!(!works_again(Some(SeedUse::Unused), 100.into(), true));
+        assert!(!works_again(None, late.into(), false));
+        assert!(works_again(None, 99.into(), true));
+
+        // These clocks may be ahead, so the token may not have expired.
+        assert!(works_again(None, (late - 1).into(), false));
+        assert!(works_again(Some(SeedUse::Unused), late.into(), false));
+        assert!(works_again(
+            None,
+            ClockReading {
+                now: late,
+                expected: 50
+            },
+            true
+        ));
     }
 
     #[test]

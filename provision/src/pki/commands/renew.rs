@@ -12,12 +12,13 @@ use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Cluster, LeafRole, Spec};
 use crate::exit_code::Exit;
+use crate::host::clock::sync::{ClockSync, clock_sync};
 use crate::host::network::addresses::missing_address;
 use crate::invocation::arguments::GlobalArguments;
 use crate::invocation::prepare::lock_host;
 use crate::output::{Output, StepStatus};
 use crate::pki::results::RenewedCertificates;
-use crate::pki::{self, CertDir, KeyPolicy};
+use crate::pki::{self, CertDir, KeyPolicy, TokenStore};
 
 #[derive(Debug, Args)]
 pub(crate) struct RenewArguments {
@@ -62,6 +63,7 @@ pub(super) fn run(
 
     // The time is confirmed even if the signer refuses expired certificates, so that `status` then blames those.
     let confirmed = arguments.all.then(|| pki::confirm_clock(&cert_dir, now));
+    delete_expired_tokens(&cert_dir, spec, now, output);
     let made = made?;
     confirmed.transpose()?;
     show_issued(&made, output);
@@ -73,6 +75,15 @@ pub(super) fn run(
         output.line("The server reloads the new files by itself.");
     }
     Ok(Exit::Done)
+}
+
+/// A failure is only a warning, because the unit renews the certificates of applications only after a success.
+fn delete_expired_tokens(cert_dir: &CertDir, spec: &Spec, now: u64, output: &Output) {
+    let clock = pki::read_clock(cert_dir, &spec.tls, now);
+    if let Err(error) = TokenStore::delete_expired(cert_dir, clock, || clock_sync() == ClockSync::Synchronised) {
+        let text = format!("cannot delete the expired join tokens: {error}");
+        output.log(StepStatus::Warning, PHASE, &text, json!({}));
+    }
 }
 
 fn renew_kubeadm(
