@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 
 use crate::command::CommandError;
+use crate::command::guard::Consent;
 use crate::config::TimeSpan;
+use crate::existing_etcd::START_COMMANDS;
 use crate::host::{HostError, ServerTool};
 use crate::maintenance::rolling::RollingError;
 use crate::paths;
@@ -34,6 +36,9 @@ pub(crate) struct AdoptArguments {
     /// Consent to the loss of the keys of etcd's v2 API, as with etcd's flag
     #[arg(long, value_name = "STAGE", value_parser = ["write-only-drop-data"], conflicts_with = "back")]
     pub(super) v2_deprecation: Option<String>,
+    /// Consent to the loss of a script in etcd's unit, such as disable:ExecStartPre; can be repeated
+    #[arg(long, value_name = "STEP:TARGET", conflicts_with = "back")]
+    pub(super) allow: Vec<Consent>,
     /// How long to wait for this host's turn
     #[arg(long, value_name = "TIME", default_value = "1h")]
     pub(super) wait: TimeSpan,
@@ -46,12 +51,13 @@ pub(crate) struct AdoptArguments {
 }
 
 impl AdoptArguments {
-    /// For a takeover to which the operator has agreed on another machine.
+    /// For a takeover to which the operator has agreed on another machine, also to the losses of its preview.
     pub(crate) fn confirmed(data_dir: Option<PathBuf>, unmanaged: bool, wait: TimeSpan, pause: TimeSpan) -> Self {
         AdoptArguments {
             data_dir,
             yes: true,
             unmanaged,
+            allow: START_COMMANDS.map(|key| Consent::Disable(key.to_owned())).into(),
             wait,
             pause: Some(pause),
             ..AdoptArguments::default()

@@ -4,6 +4,7 @@ use super::common::{major_minor, server_tool};
 use super::login::{self, JSON_CLIENT_WARNING, Login};
 use super::selection::{Candidates, Wanted, describe};
 use crate::client::{MemberAddress, MemberClient, health};
+use crate::command::guard::Loss;
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::{CLIENT_HTTP_URLS, MemberId, Spec};
 use crate::existing_etcd::defrag_timers::DefragTimers;
@@ -249,6 +250,10 @@ fn may_break_json_clients(login: &mut Login) -> bool {
 }
 
 impl DiscoveredEtcd {
+    pub(super) fn losses(&self) -> Vec<Loss> {
+        self.inheritance.iter().flat_map(Inheritance::losses).collect()
+    }
+
     pub(super) fn inheritance_step(&self) -> Option<String> {
         self.inheritance.as_ref()?.step()
     }

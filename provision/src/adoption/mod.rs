@@ -19,6 +19,7 @@ pub(crate) use common::AdoptArguments;
 
 use self::selection::{Candidates, Wanted};
 use crate::command::CommandError;
+use crate::command::guard::Loss;
 use crate::config::Spec;
 use crate::existing_etcd::AdoptionRecord;
 use crate::exit_code::Exit;
@@ -46,6 +47,7 @@ pub(crate) struct Preview {
     /// The configuration that a takeover would write, if an etcd has the data or the ports of the wanted member.
     pub(crate) config: Option<String>,
     pub(crate) notes: Vec<String>,
+    pub(crate) losses: Vec<Loss>,
     /// Otherwise, on a host without a member: that of the etcd that `provision adopt` would choose, or its refusal.
     pub(crate) other: Option<Result<String, String>>,
 }
@@ -71,6 +73,7 @@ pub(crate) fn preview(wanted: &Spec) -> Result<Preview, CommandError> {
         .flatten()
         .map(|step| format!("the adoption will {step}"));
     Ok(Preview {
+        losses: discovered.losses(),
         config: Some(discovered.text),
         notes: steps.chain(discovered.warnings).collect(),
         other: None,

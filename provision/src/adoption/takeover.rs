@@ -18,7 +18,7 @@ use crate::backup::{commands, first_backup};
 use crate::client::{MemberAddress, MemberClient, health};
 use crate::clock;
 use crate::command::confirm::{finish_plan_only, prompt_yes_no};
-use crate::command::{CommandError, Hint, rerun, shell_command};
+use crate::command::{CommandError, Hint, guard, rerun, shell_command};
 use crate::config::{Spec, exposure};
 use crate::existing_etcd::{
     AdoptionRecord, ConfigManager, FileToCopy, Inheritance, Supervisor, defrag_timers, detect_config_managers,
@@ -58,6 +58,7 @@ pub(super) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
     };
     show(&discovered, output);
     check_data(&discovered, output)?;
+    guard::require_flags(&discovered.losses(), &arguments.allow)?;
     if arguments.plan {
         return Ok(finish_plan_only(Exit::ChangesPending, output));
     }

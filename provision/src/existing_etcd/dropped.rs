@@ -2,8 +2,11 @@
 //!
 //! The lists name the directives that need no mention, so that an unknown one is reported.
 
+use std::path::Path;
+
 use super::inheritance::is_dependency;
 use super::network_filter::is_filter;
+use super::next_start::Source;
 use crate::host::Directive;
 
 /// The stand-in has `Before=`. The others make up the process, whose settings become provision.toml.
@@ -38,6 +41,11 @@ const FIREWALL_PROGRAMS: &str = "iptables ip6tables iptables-restore ip6tables-r
     ufw firewall-cmd";
 /// Programs that attach no storage.
 const PLAIN_PROGRAMS: &str = "mkdir chown chgrp chmod install touch rm test mountpoint sleep echo true";
+/// Further programs that set up no firewall.
+const TUNING_AND_PROBES: &str = "ionice renice chrt taskset chattr restorecon cp ln logger curl etcdctl";
+const SHELLS: &str = "sh bash dash";
+/// The directives whose commands run at each start.
+pub(crate) const START_COMMANDS: [&str; 4] = ["ExecCondition", "ExecStartPre", "ExecStart", "ExecStartPost"];
 
 fn has_word(list: &str, word: &str) -> bool {
     list.split_whitespace().any(|listed| listed == word)
@@ -94,14 +102,83 @@ pub(super) fn storage_command(directives: &[Directive]) -> Option<String> {
 /// The first directive that restricts who reaches etcd, and that the member cannot inherit: a network namespace, or a
 /// command that sets up a firewall at each start.
 pub(super) fn network_restriction(directives: &[Directive]) -> Option<String> {
-    let is_off = |value: &str| has_word("0 no n false f off", &value.to_lowercase());
     let private = directives.iter().rfind(|directive| directive.key == "PrivateNetwork");
     let restricts = |Directive { key, value, .. }: &&Directive| {
-        let starts = BEFORE_START.contains(&key.as_str()) || key == "ExecStart" || key == "ExecStartPost";
+        let starts = START_COMMANDS.contains(&key.as_str());
         key == "NetworkNamespacePath" || starts && programs(value).any(|name| has_word(FIREWALL_PROGRAMS, name))
     };
     let private = private.filter(|directive| !is_off(&directive.value));
     private.or_else(|| directives.iter().find(restricts)).map(describe)
+}
+
+fn is_off(value: &str) -> bool {
+    has_word("0 no n false f off", &value.to_lowercase())
+}
+
+/// The commands of a start that may set up a firewall unnoticed: scripts and unknown programs that have the privileges
+/// for it. A script of etcd's own user, such as one that waits for etcd's health, cannot.
+pub(super) fn possible_firewalls(directives: &[Directive]) -> Vec<&Directive> {
+    let last = |key: &str| {
+        let directive = directives.iter().rfind(|directive| directive.key == key);
+        directive.map(|directive| directive.value.as_str())
+    };
+    let is_on = |key: &str| last(key).is_some_and(|value| !is_off(value));
+    let is_root = last("User").map_or(!is_on("DynamicUser"), |user| has_word("root 0", user));
+    let has_capability = directives.iter().any(|Directive { key, value, .. }| {
+        key == "AmbientCapabilities" && (value.starts_with('~') || value.to_uppercase().contains("CAP_NET_ADMIN"))
+    });
+
+    let may_set_up = |Directive { key, value, .. }: &&Directive| {
+        if !START_COMMANDS.contains(&key.as_str()) {
+            return false;
+        }
+        let is_main = key == "ExecStart";
+        let files = words(value).filter(|word| word.starts_with('/'));
+        let mut scripts = Vec::from_iter(files.filter_map(|path| Source::file(Path::new(path))));
+        scripts.retain(|file| file.text.starts_with("#!"));
+
+        // etcd's binary may have any name.
+        let is_known = |name: &str| {
+            let lists = [PLAIN_PROGRAMS, TUNING_AND_PROBES, SHELLS];
+            is_main
+                || lists
+                    .iter()
+                    .any(|list| has_word(list, name.trim_end_matches(['"', '\''])))
+        };
+        let is_opaque = !scripts.is_empty() || passes_file_to_shell(value) || !programs(value).all(is_known);
+
+        let mut prefixes = value.chars().take_while(|prefix| "-+@!:".contains(*prefix));
+        let skips_user = prefixes.any(|prefix| "+!".contains(prefix)) || (!is_main && is_on("PermissionsStartOnly"));
+        let has_sudo = |text: &str| words(text).any(|word| file_name(word) == "sudo");
+        let uses_sudo = has_sudo(value) || scripts.iter().any(|script| has_sudo(&script.text));
+        is_opaque && (is_root || has_capability || skips_user || uses_sudo)
+    };
+    directives.iter().filter(may_set_up).collect()
+}
+
+/// Whether a shell in `command` runs a file instead of the argument of `-c`.
+fn passes_file_to_shell(command: &str) -> bool {
+    let is_inline = |option: &str| option.starts_with('-') && !option.starts_with("--") && option.contains('c');
+    let mut shells = words(command).enumerate();
+    shells.any(|(position, word)| {
+        let mut options = words(command)
+            .skip(position + 1)
+            .take_while(|word| word.starts_with('-'));
+        has_word(SHELLS, file_name(word.trim_start_matches('-'))) && !options.any(is_inline)
+    })
+}
+
+/// The words of a command or a script. Paths are without systemd's prefixes.
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    let words = text.split([' ', '\t', '\n', '"', '\'', ';', '&', '|', '(', ')']);
+    words.filter(|word| !word.is_empty()).map(|word| {
+        let bare = word.trim_start_matches(['-', '+', '@', '!', ':']);
+        if bare.starts_with('/') { bare } else { word }
+    })
+}
+
+fn file_name(path: &str) -> &str {
+    path.rsplit_once('/').map_or(path, |(_, name)| name)
 }
 
 /// The first command before etcd's start that could attach storage, such as a script.
@@ -197,6 +274,47 @@ mod tests {
         ] {
             let found = network_restriction(&unit(&format!("[Service] / {lines}")));
             assert_eq!(found.is_some(), is_found, "{lines}");
+        }
+    }
+
+    #[test]
+    fn privileged_scripts_may_set_up_a_firewall() {
+        let dir = tempfile::tempdir_in("/tmp").expect("temporary directory");
+        for (name, text) in [
+            ("script", "#!/bin/sh\n/opt/rules\nexec etcd"),
+            ("elevating", "#!/bin/sh\nsudo /opt/rules"),
+            ("etcd.yml", "name: a"),
+        ] {
+            std::fs::write(dir.path().join(name), text).expect("file");
+        }
+        let is_found = |lines: &str| {
+            let lines = lines.replace("DIR", &dir.path().to_string_lossy());
+            !possible_firewalls(&unit(&format!("[Service] / {lines}"))).is_empty()
+        };
+
+        for lines in [
+            "ExecStartPre=/opt/prepare",
+            "User=root / ExecCondition=/bin/sh /opt/prepare",
+            "User=etcd / ExecStartPost=-+/opt/prepare",
+            "User=etcd / PermissionsStartOnly=true / ExecStartPre=/opt/prepare",
+            "User=etcd / AmbientCapabilities=CAP_NET_ADMIN / ExecStartPre=/opt/prepare",
+            "User=etcd / ExecStartPre=DIR/elevating",
+            "ExecStart=-DIR/script",
+            "ExecStart=/bin/bash -e start",
+            "ExecStart=/bin/sh -c 'DIR/script; exec etcd'",
+        ] {
+            assert!(is_found(lines), "{lines}");
+        }
+        for lines in [
+            "ExecStart=/usr/local/bin/dcs --config-file DIR/etcd.yml",
+            "ExecStart=/bin/bash -c \"GOMAXPROCS=$(nproc) /opt/etcd --name=a\"",
+            "ExecStartPre=/bin/sh -c 'mkdir -p /data && chown etcd /data'",
+            "ExecStartPost=/usr/bin/ionice -c2 -n0 -p $MAINPID",
+            "User=etcd / ExecStartPost=DIR/script",
+            "User=etcd / PermissionsStartOnly=true / ExecStart=DIR/script",
+            "ExecStopPost=/opt/alert",
+        ] {
+            assert!(!is_found(lines), "{lines}");
         }
     }
 

@@ -11,6 +11,7 @@ use provision_base::subprocess::Subprocess;
 use super::network_filter::{FILTER_FILE, NetworkFilter};
 use super::stand_in::HEADER;
 use super::{dropped, unit_files};
+use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, Hint};
 use crate::host::systemd::{self, property, unit_names};
 use crate::host::{
@@ -206,6 +207,21 @@ impl Inheritance {
             "replace that directive by IPAddressDeny= and IPAddressAllow=, or by a unit for the firewall that {} has in Requires= and After=. Run systemctl daemon-reload, restart etcd, then run this again",
             self.unit
         ))))
+    }
+
+    /// The commands that the member does not get, and that may be the store's only protection.
+    pub(crate) fn losses(&self) -> Vec<Loss> {
+        let loss = |Directive { key, value, .. }: &Directive| Loss {
+            consent: Consent::Disable(key.clone()),
+            text: format!(
+                "{SERVER_UNIT} does not get {key}={value} of {}. If that command sets up a firewall, other hosts could reach the store after a reboot. In that case, move the firewall to a unit that etcd has in Requires= and After=",
+                self.unit
+            ),
+        };
+        dropped::possible_firewalls(&self.directives)
+            .into_iter()
+            .map(loss)
+            .collect()
     }
 
     /// `mount_point` is that of a file system of the data that systemd could not mount.
@@ -428,6 +444,15 @@ mod tests {
         inheritance.want_only(|name| name.starts_with("active"));
         assert_eq!(inheritance.lines(), ["Wants=active active-too", "After=active unused"]);
         assert_eq!(inheritance.omitted, ["Requires=unused (not active now)"]);
+    }
+
+    #[test]
+    fn privileged_script_is_dropped_only_with_consent() {
+        use crate::command::guard::require_flags;
+
+        let losses = inherit(&["[Service]", "ExecStartPre=/opt/prepare"], "").losses();
+        assert!(require_flags(&losses, &[]).is_err());
+        assert!(require_flags(&losses, &["disable:ExecStartPre".parse().expect("a consent")]).is_ok());
     }
 
     #[test]

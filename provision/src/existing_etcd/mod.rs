@@ -38,6 +38,7 @@ mod values;
 
 pub(crate) use crate::host::systemd::dependents::{Dependents, UnitGraph};
 pub(crate) use config_management::{ConfigManager, detect_config_managers};
+pub(crate) use dropped::START_COMMANDS;
 pub(crate) use effective::{effective_settings, tool_message};
 pub(crate) use etcd::{RunningEtcd, Supervisor};
 pub(crate) use inheritance::Inheritance;

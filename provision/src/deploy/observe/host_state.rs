@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::client::access::AccessState;
 use crate::client::{MemberHealth, PeerMember};
+use crate::command::guard::Consent;
 use crate::config::{ClusterId, ClusterRecord, MemberId, Stage};
 use crate::diagnosis::observation::Observed;
 use crate::diagnosis::{MemberState, Observation};
@@ -33,6 +34,9 @@ pub(crate) struct HostState {
     pub(crate) other_etcd: Option<Observed<OtherEtcd>>,
     /// What the operator should know before that etcd is adopted.
     pub(crate) adoption_notes: Vec<String>,
+    /// The consents that its adoption needs, each with the consequence.
+    #[serde(default)]
+    pub(crate) adoption_losses: Vec<(Consent, String)>,
     /// Whether `provision adopt` was interrupted.
     pub(crate) is_adopting: bool,
     pub(crate) addresses: BTreeSet<IpAddr>,
@@ -45,7 +49,7 @@ pub(crate) struct HostState {
     pub(crate) record: Option<ClusterRecord>,
     /// The version of the server's process, if it runs.
     pub(crate) running_version: Option<String>,
-    /// The version that the server would start with, if it has data and does not run.
+    /// The version that the server would start with, if it is installed and does not run.
     pub(crate) stopped_version: Option<String>,
     /// Whether the process is of another binary than the installed one, or on trial.
     pub(crate) is_binary_stale: bool,

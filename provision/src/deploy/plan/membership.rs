@@ -115,6 +115,9 @@ impl<'a> Planner<'a, '_> {
             for note in &host.state.adoption_notes {
                 self.plan.notes.push(format!("{}: {note}", host.name()));
             }
+            for (consent, text) in &host.state.adoption_losses {
+                self.plan.lose(consent.clone(), format!("{}: {text}", host.name()));
+            }
 
             // A member that the file omits would stay with etcd.
             let listed = host.present.iter().flat_map(|spec| spec.cluster.listed());

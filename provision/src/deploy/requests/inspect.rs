@@ -55,6 +55,7 @@ impl ReadOnly for Inspect {
         // These quote the flags of an etcd, and matter only to an adoption.
         state.other_etcd = None;
         state.adoption_notes.clear();
+        state.adoption_losses.clear();
         state
     }
 }
@@ -176,6 +177,7 @@ fn state(global: &GlobalArguments, output: &Output) -> Result<HostState, Command
         etcd_config: adoption.config,
         etcd_data_dir: etcd.map(|spec| spec.data_dir.to_string()),
         adoption_notes: adoption.notes,
+        adoption_losses: Vec::from_iter(adoption.losses.into_iter().map(|loss| (loss.consent, loss.text))),
         other_etcd: adoption.other.map(|found| found.map(other_etcd)),
         is_adopting: adoption::is_unfinished()?,
         addresses: own_addresses()?,
@@ -206,9 +208,7 @@ fn state(global: &GlobalArguments, output: &Output) -> Result<HostState, Command
             Some(spec) => Observer::new(spec).observe(Scope::Basic),
             None => observation_without_settings(&state),
         };
-        if state.has_data {
-            state.stopped_version = ServerBinary::selected().map(|selected| selected.version);
-        }
+        state.stopped_version = ServerBinary::selected().map(|selected| selected.version);
     }
     if !state.members.is_empty() {
         let access = query_access(spec, &mut state);
