@@ -45,6 +45,9 @@ pub(crate) struct Options {
     pub(crate) upgrade: UpgradeOptions,
     /// Whether the operator has confirmed that no other tool controls the etcd that is adopted.
     pub(crate) is_unmanaged: bool,
+    /// Whether an older package is also refused on a host without data. Only `deploy` has the flag that allows it, and
+    /// a recovery must not stop at such a host.
+    pub(crate) protects_images: bool,
     /// Whether this machine gets certificates for itself and the applications, and may get the CA's key.
     pub(crate) keeps_credentials: bool,
 }
@@ -120,6 +123,7 @@ impl Options {
                 may_repeat: false,
             },
             is_unmanaged: false,
+            protects_images: false,
             keeps_credentials: true,
         }
     }

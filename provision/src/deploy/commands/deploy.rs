@@ -74,7 +74,7 @@ pub(crate) struct DeployArguments {
     /// Issue no certificates for this machine or the applications, and do not copy the CA's key; for a CI job
     #[arg(long)]
     no_credentials: bool,
-    /// Install a package that is older than the running version
+    /// Install a package that is older than a host's server
     #[arg(long)]
     downgrade: bool,
     /// Try a version again that was rolled back before; with --restore, repeat a restore that another run has finished
@@ -124,6 +124,7 @@ impl DeployArguments {
                 may_repeat: self.again,
             },
             is_unmanaged: self.unmanaged,
+            protects_images: true,
             keeps_credentials: !self.no_credentials,
             ..Options::changing()
         }

@@ -119,7 +119,7 @@ pub(crate) fn observe(context: &Context<'_>) -> Result<Vec<Host>, CommandError> 
     let mut hosts = context.on_all("inspect", |remote, progress| {
         let host = observe_host(remote, progress)?;
         if !context.options.upgrade.may_downgrade {
-            refuse_downgrade(&host)?;
+            refuse_downgrade(&host, context.options.protects_images)?;
         }
         Ok(host)
     })?;
@@ -137,10 +137,19 @@ pub(crate) fn inspect(remote: &Remote, progress: Progress<'_>) -> Result<HostSta
     remote.send_until_unlocked(&Inspect, progress).result
 }
 
-fn refuse_downgrade(host: &Host) -> Result<(), CommandError> {
-    let present = host.state.running_version.as_ref();
-    let present = present.or(host.state.stopped_version.as_ref());
-    match (host.remote.machine().package, present) {
+/// The version that an older package must not replace.
+fn protected_version(state: &HostState, protects_images: bool) -> Option<&str> {
+    if state.running_version.is_none() && (state.has_data || protects_images) {
+        return state.stopped_version.as_deref();
+    }
+    state.running_version.as_deref()
+}
+
+fn refuse_downgrade(host: &Host, protects_images: bool) -> Result<(), CommandError> {
+    match (
+        host.remote.machine().package,
+        protected_version(&host.state, protects_images),
+    ) {
         (Some(package), Some(present)) if version::is_older(&package.version, present) => {
             let text = format!(
                 "its server is version {present}, but {} is version {}",
@@ -251,4 +260,24 @@ pub(crate) fn enter_round(context: &Context<'_>, hosts: &mut [Host]) -> Result<(
         Ok::<_, CommandError>(())
     });
     CommandError::collect(results).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn server_of_a_host_without_data_is_protected_from_a_downgrade() {
+        let mut state = HostState::default();
+        assert_eq!(protected_version(&state, true), None);
+
+        state.stopped_version = Some("2".to_owned());
+        assert_eq!(protected_version(&state, true), Some("2"));
+        assert_eq!(protected_version(&state, false), None);
+
+        state.has_data = true;
+        assert_eq!(protected_version(&state, false), Some("2"));
+        state.running_version = Some("1".to_owned());
+        assert_eq!(protected_version(&state, true), Some("1"));
+    }
 }
