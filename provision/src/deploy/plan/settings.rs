@@ -60,7 +60,7 @@ pub(super) fn check(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
 
     // A recovery applies no settings, and a quota has its own note.
     if hosts.iter().all(|host| !host.entry().keeps_settings) {
-        check_quotas(plan, hosts);
+        check_quotas(plan, hosts, intent);
         plan.notes.extend(differences_between_images(hosts));
     }
 }
@@ -162,7 +162,19 @@ fn differences_between_images(hosts: &[Host]) -> Vec<String> {
     notes
 }
 
-fn check_quotas(plan: &mut Plan<'_>, hosts: &[Host]) {
+/// Whether `host` is the last of the file, and the only one with a quota in its table.
+fn has_appended_quota(host: &Host) -> bool {
+    let origins = &host.entry().origins;
+    let of_host = |position: usize, key: &str| origins.get(&format!("hosts.{position}.{key}"));
+    let positions = (0..usize::MAX).take_while(|position| of_host(*position, "name").is_some());
+    let quotas = Vec::from_iter(positions.map(|position| of_host(position, "storage.quota")));
+    match &quotas[..] {
+        [others @ .., last @ Some(_)] => others.iter().all(Option::is_none) && *last == origins.get("storage.quota"),
+        _ => false,
+    }
+}
+
+fn check_quotas(plan: &mut Plan<'_>, hosts: &[Host], intent: &Intent) {
     let quota = |host: &Host| host.spec().quota.bytes();
     if hosts.windows(2).any(|pair| quota(&pair[0]) != quota(&pair[1])) {
         let quotas: Vec<String> = hosts
@@ -178,5 +190,22 @@ fn check_quotas(plan: &mut Plan<'_>, hosts: &[Host]) {
              first [[hosts]]; a key below one applies only to that host",
             quotas.join(", ")
         ));
+
+        // A difference that a cluster already has must not keep it from being repaired.
+        let is_new_cluster = intent.known_cluster.is_none() && hosts.iter().all(|host| !host.state.has_data);
+        let is_new = |host: &Host| match &host.present {
+            Some(present) if host.state.has_data || host.runs_etcd() => present.quota != host.spec().quota,
+            _ => is_new_cluster,
+        };
+        if let Some(host) = hosts.iter().find(|host| has_appended_quota(host) && is_new(host)) {
+            let text = format!(
+                "storage.quota stands below the last [[hosts]], so it applies only to this host. The quotas would be {}",
+                quotas.join(", ")
+            );
+            plan.refuse(host, &text);
+            plan.advise(Hint::text(
+                "move it to the top of the file. If the quotas should differ, set one in each host's table",
+            ));
+        }
     }
 }

@@ -867,7 +867,7 @@ fn held_package_is_refused_before_any_upgrade() {
 }
 
 #[test]
-fn quota_that_is_appended_to_the_file_causes_a_warning() {
+fn different_quotas_that_are_in_effect_cause_a_warning() {
     let hosts = "[[hosts]]\nname = \"a\"\naddress = \"a.test\"\n[[hosts]]\nname = \"b\"\naddress = \"b.test\"\n";
     let notes = |text: String| {
         let file = ClusterFile::parse(Path::new("c.toml"), &text).expect("valid");
@@ -881,6 +881,33 @@ fn quota_that_is_appended_to_the_file_causes_a_warning() {
         warning.starts_with("storage.quota is 2GiB on a, 4GiB on b"),
         "{warning}"
     );
+}
+
+#[test]
+fn new_quota_that_is_appended_to_the_file_is_refused() {
+    let (a, b) = (
+        "[[hosts]]\nname = 'a'\naddress = 'a.test'\n",
+        "[[hosts]]\nname = 'b'\naddress = 'b.test'\n",
+    );
+    let is_refused = |text: &str, members: &str, empty: &str| {
+        let file = ClusterFile::parse(Path::new("c.toml"), text).expect("valid");
+        let mut hosts = cluster(&file, members, empty);
+        for present in hosts.iter_mut().filter_map(|host| host.present.as_mut()) {
+            present.quota = crate::config::ByteSize::from_gib(2);
+        }
+        outcome(&hosts, &Intent::default()).contains("b: storage.quota stands below the last [[hosts]]")
+    };
+
+    let appended = format!("{a}{b}storage.quota = '4GiB'");
+    assert!(is_refused(&appended, "ab", ""));
+    assert!(is_refused(&appended, "", ""));
+    assert!(!is_refused(&appended, "ab", "b"), "a lost host is replaced");
+    assert!(!is_refused(&format!("storage.quota = '4GiB'\n{a}{b}"), "ab", ""));
+    assert!(!is_refused(
+        &format!("{a}storage.quota = '2GiB'\n{b}storage.quota = '4GiB'"),
+        "ab",
+        ""
+    ));
 }
 
 #[test]
@@ -942,6 +969,22 @@ fn plan_names_the_settings_in_which_the_images_of_hosts_differ() {
     };
     assert!(quota.contains("1GiB on b (from its image), 2GiB on c"), "{quota}");
     assert!(schedule.contains("\"Sat 02:00\" on b, the default on c"), "{schedule}");
+}
+
+#[test]
+fn adoption_drops_a_script_only_with_consent() {
+    let mut hosts = cluster(&file("a"), "", "");
+    let consent = Consent::Disable("ExecStartPre".to_owned());
+    hosts[0].state.etcd_config = Some(String::new());
+    hosts[0].state.adoption_losses = vec![(consent.clone(), "a script is lost".to_owned())];
+
+    let mut intent = Intent {
+        adopt: true,
+        ..Intent::default()
+    };
+    check_refused(&hosts, &intent, "a: a script is lost");
+    intent.consents.push(consent);
+    assert!(outcome(&hosts, &intent).contains("Adopt(a)"));
 }
 
 #[test]
