@@ -54,9 +54,9 @@ impl Author {
         }
     }
 
-    /// Does nothing if the host has its ID. The caller holds the maintenance lock.
+    /// Does nothing if the host has its ID, and never replaces one that it cannot read. The caller holds the maintenance lock.
     pub(super) fn create_id(state: &Path) -> Result<(), BackupError> {
-        if std::fs::read_to_string(state.join(RANDOM_FILE)).is_ok_and(|text| text.ends_with('\n')) {
+        if state_file::read_bytes(&state.join(RANDOM_FILE))?.is_some_and(|content| !content.is_empty()) {
             return Ok(());
         }
         Author::replace_id(state)
@@ -73,6 +73,21 @@ impl Author {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unreadable_id_is_not_replaced() {
+        let state = tempfile::tempdir().expect("temporary directory");
+        let path = state.path().join(RANDOM_FILE);
+        // Even root cannot read a link to itself.
+        std::os::unix::fs::symlink(&path, &path).expect("a link");
+        assert!(Author::create_id(state.path()).is_err());
+        assert!(path.is_symlink());
+
+        std::fs::remove_file(&path).expect("removed");
+        std::fs::write(&path, b"\xff\n").expect("a file");
+        Author::create_id(state.path()).expect("it has an ID");
+        assert_eq!(std::fs::read(&path).expect("kept"), b"\xff\n");
+    }
 
     #[test]
     fn host_with_a_damaged_id_is_not_taken_for_a_namesake_without_one() {

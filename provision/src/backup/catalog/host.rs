@@ -13,6 +13,8 @@ use crate::host::remove_if_present;
 
 /// The file that lists this host's incarnations, in the maintenance state directory.
 const INCARNATIONS_FILE: &str = "incarnations.json";
+/// The file beside it that says from which data the last restore or recovery on this host has made its cluster.
+pub(crate) const ANCESTOR_FILE: &str = "ancestor.json";
 /// A member that does not respond in this time counts as stopped.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -104,9 +106,9 @@ pub(crate) fn recorded_incarnations(state: &Path) -> Vec<StoragePrefix> {
         .unwrap_or_default()
 }
 
-/// Adds the storage prefix `id` to [`recorded_incarnations`].
+/// Adds the storage prefix `id` to [`recorded_incarnations`]. A file that cannot be read stays as it is.
 pub(crate) fn record_incarnation(state: &Path, id: StoragePrefix) -> Result<(), BackupError> {
-    let mut ids = recorded_incarnations(state);
+    let mut ids: Vec<StoragePrefix> = state_file::read(&state.join(INCARNATIONS_FILE))?.unwrap_or_default();
     if ids.contains(&id) {
         return Ok(());
     }
@@ -114,4 +116,27 @@ pub(crate) fn record_incarnation(state: &Path, id: StoragePrefix) -> Result<(), 
     let ids = &ids[ids.len().saturating_sub(RECORDED_MAX)..];
     let text = serde_json::to_vec(ids).expect("strings serialize");
     Ok(write_state_file(&state.join(INCARNATIONS_FILE), &text)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::ClusterId;
+
+    #[test]
+    fn damaged_list_of_incarnations_is_not_overwritten() {
+        let state = tempfile::tempdir().expect("temporary directory");
+        let path = state.path().join(INCARNATIONS_FILE);
+        let id = StoragePrefix {
+            cluster: ClusterId(1),
+            incarnation: Some(2),
+        };
+        std::fs::write(&path, "[").expect("a file");
+        assert!(record_incarnation(state.path(), id).is_err());
+        assert_eq!(std::fs::read(&path).expect("kept"), b"[");
+
+        std::fs::remove_file(&path).expect("removed");
+        record_incarnation(state.path(), id).expect("recorded");
+        assert_eq!(recorded_incarnations(state.path()), [id]);
+    }
 }

@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 pub(crate) use choice::{BUMP_MIN, candidates, describe, replacement_hints, rivals, successor};
 pub(crate) use copies::CloneSign;
-pub(crate) use host::{HostIdentity, forget_incarnations, record_incarnation, recorded_incarnations};
+pub(crate) use host::{ANCESTOR_FILE, HostIdentity, forget_incarnations, record_incarnation, recorded_incarnations};
 pub(crate) use incarnation::{
     BaseBackup, Incarnation, OVERLAP_MAX, UnusableBackup, began_after, is_same_log, start_of,
 };
