@@ -364,3 +364,32 @@ fn restore_and_recovery_above_the_quota_say_so_and_do_not_succeed() {
     member.restart();
     assert!(member.get("key-19").is_some());
 }
+
+#[test]
+fn undo_from_the_former_cluster_spares_the_writes_since_the_restore() {
+    let (_dir, mut member) = single_member(1, 1);
+    let host = Host::for_member(&member, ARCHIVE);
+    archive(&host);
+    let backup = host.names().remove(0);
+    member.put("key-lost", "x");
+    let time = format!("--to=@{}", next_second());
+    archive(&host);
+    let log = files_in(&host.backups().join("log")).remove(0);
+    let former = format!("--from-cluster={}", log.file_name().expect("an ID").display());
+
+    member.stop(Signal::SIGTERM);
+    run_restore(&host, &member.data, &[&backup]).expect(0);
+    member.restart();
+    member.wait_until_ready();
+    member.put("key-0", "later");
+    member.put("key-new", "x");
+
+    let undo = || host.backup("undo", &["key-", "--prefix", &former, &time, "--yes"]);
+    let output = undo();
+    assert!(member.get("key-lost").is_some(), "{output:#?}");
+    assert!(member.get("key-new").is_some());
+    assert_eq!(member.get("key-0"), Some(b"later".to_vec()));
+
+    std::fs::remove_file(host.path("state/ancestor.json")).expect("removed");
+    undo().expect(8).expect_text("--plan-revision");
+}

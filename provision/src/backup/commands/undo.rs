@@ -1,18 +1,23 @@
 //! `provision backup undo`: like `holdfast undo`, but also for points in time whose revisions have been compacted.
 
+use std::path::Path;
+
 use clap::Args;
 use provision_base::text::shell_word;
+use serde::Deserialize;
 
 use crate::backup::BackupError;
 use crate::backup::UnixTime;
+use crate::backup::catalog::{ANCESTOR_FILE, is_same_log};
 use crate::backup::locations::BackupDirArguments;
 use crate::backup::replay::{BackupSelection, Recovery, RestoreTarget, parse_time};
-use crate::client::MemberAddress;
+use crate::client::{MemberAddress, MemberClient};
 use crate::clock::Deadline;
-use crate::command::CommandError;
-use crate::config::{Spec, StoragePrefix};
+use crate::command::{CommandError, Hint, rerun};
+use crate::config::{ClusterId, Spec, StoragePrefix};
 use crate::exit_code::Exit;
 use crate::host::maintenance::lock::lock_maintenance_or_fail;
+use crate::host::records::state_file;
 use crate::invocation::arguments::TestPaths;
 use crate::output::Output;
 
@@ -61,6 +66,16 @@ pub(crate) fn run(spec: &Spec, arguments: &UndoArguments, output: &Output) -> Re
         .host
         .running
         .ok_or_else(|| CommandError::refused(format!("no member responds at {}", spec.local_client())))?;
+    let plan_revision = match (arguments.plan_revision, arguments.cluster) {
+        (None, Some(former)) if !is_same_log(former, own) => Some(default_plan_revision(
+            spec,
+            &arguments.test_paths.state_dir,
+            former,
+            own,
+            output,
+        )?),
+        (given, _) => given,
+    };
     let lineage = recovery.repository.lineage(&recovery.host)?;
     let choice = BackupSelection {
         cluster: arguments
@@ -84,7 +99,7 @@ pub(crate) fn run(spec: &Spec, arguments: &UndoArguments, output: &Output) -> Re
     ];
     flags.extend(switches.iter().filter(|it| it.0).map(|it| it.1.to_owned()));
     flags.extend(arguments.exclude.iter().map(|it| format!("--exclude={it}")));
-    flags.extend(arguments.plan_revision.map(|it| format!("--plan-revision={it}")));
+    flags.extend(plan_revision.map(|it| format!("--plan-revision={it}")));
     let (tool, member) = (arguments.test_paths.tool(), MemberAddress::local(spec));
     let code = tool.undo(&member, &restored.snapshot, &flags, &arguments.key);
     Ok(match code.map_err(BackupError::Tool)? {
@@ -92,6 +107,50 @@ pub(crate) fn run(spec: &Spec, arguments: &UndoArguments, output: &Output) -> Re
         Some(2) => Exit::BadConfiguration,
         _ => Exit::Failed,
     })
+}
+
+/// The part of [`ANCESTOR_FILE`] that says where a recovered cluster began.
+#[derive(Deserialize)]
+struct RecoveredStart {
+    origin: StoragePrefix,
+    successor: ClusterId,
+    first_revision: Option<u64>,
+}
+
+/// The revision at which `own` was made from `former`. A plan of that revision spares the writes since the recovery.
+fn default_plan_revision(
+    spec: &Spec,
+    state: &Path,
+    former: StoragePrefix,
+    own: StoragePrefix,
+    output: &Output,
+) -> Result<u64, CommandError> {
+    let present = MemberClient::status_at(&MemberAddress::local(spec))?.revision;
+    let revert_all = rerun::with(["--plan-revision".to_owned(), present.to_string()]);
+
+    let recorded = state_file::read::<RecoveredStart>(&state.join(ANCESTOR_FILE));
+    let why = match recorded {
+        Ok(Some(RecoveredStart {
+            origin,
+            successor,
+            first_revision: Some(revision),
+        })) if is_same_log(origin, former) && successor == own.cluster => {
+            output.progress(&format!(
+                "Keys that were written since the recovery, at revision {revision}, are skipped. To revert them too, \
+                 or if that revision is compacted, run: {revert_all}"
+            ));
+            return Ok(revision);
+        }
+        Ok(_) => format!("this host has no record of a recovery from {former}"),
+        Err(error) => error.to_string(),
+    };
+    let cause = format!("the keys of {former} may replace later writes of this cluster, because {why}");
+    Err(CommandError::refused(cause)
+        .hint(rerun::hint(
+            "to skip the keys that were written since the recovery, give the revision that it has printed",
+            &["--plan-revision", "REVISION"],
+        ))
+        .hint(Hint::run("to revert those keys too", revert_all)))
 }
 
 /// Builds the shell command that repeats the current invocation. The time is made absolute, and the flags that
