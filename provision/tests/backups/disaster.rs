@@ -353,3 +353,17 @@ fn several_members_are_not_restored_from_their_own_newest_backups() {
             .expect_text("the same name of a backup");
     }
 }
+
+#[test]
+fn restore_of_a_damaged_file_fails_its_verification() {
+    let (_dir, member) = single_member(3, 10);
+    let host = Host::for_member(&member, "");
+    host.backup("create", &[]).expect(0);
+    let (data, file) = (member.kill(), host.path("copy.db"));
+    let restore = || run_restore(&host, &data, &[&format!("--file={}", file.display())]);
+    restore().expect(1);
+
+    std::fs::copy(host.backups().join(&host.names()[0]).join("snapshot.db"), &file).expect("copied");
+    crate::host::flip_bit(&file);
+    restore().expect(9).expect_text("copy.db is damaged");
+}

@@ -10,7 +10,7 @@ use crate::backup::locations::remote_of;
 use crate::backup::replay::{BackupSelection, Recovery, RestoreTarget};
 use crate::backup::{self, BackupError, BackupMeta, VerifiedBackup};
 use crate::clock::Deadline;
-use crate::command::{CommandError, Hint};
+use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::StoragePrefix;
 use crate::host::ServerTool;
 use crate::recovery::data::SelectedSnapshot;
@@ -129,8 +129,15 @@ fn refuse_relative(at: &str) -> Result<(), CommandError> {
     }
 }
 
-fn from_file(file: &Path, tool: &ServerTool, deadline: Deadline) -> Result<SelectedSnapshot, BackupError> {
-    let status = tool.current_status(file, deadline.remaining())?;
+fn from_file(file: &Path, tool: &ServerTool, deadline: Deadline) -> Result<SelectedSnapshot, CommandError> {
+    let status = tool.current_status(file, deadline.remaining()).map_err(|error| {
+        if error.is_corruption() {
+            let cause = format!("{} is damaged: {}", file.display(), error.finding());
+            CommandError::new(ErrorKind::VerificationFailed, cause)
+        } else {
+            BackupError::Tool(error).into()
+        }
+    })?;
     Ok(SelectedSnapshot {
         snapshot: file.to_owned(),
         description: file.display().to_string(),
