@@ -124,6 +124,13 @@ impl Decision {
         }
     }
 
+    /// Whether the comparison has shown the member of `host` as damaged or unreadable.
+    pub(super) fn has_unread_member(&self, host: &str) -> bool {
+        self.comparison
+            .unread()
+            .any(|(its_host, unread)| its_host == host && unread.kind != UnreadKind::Stored)
+    }
+
     /// Whether any data is replaced, so that the operator must confirm it.
     pub(crate) fn replaces_data(&self) -> bool {
         self.way == Way::Rebuild || !self.given_up.is_empty()

@@ -7,7 +7,7 @@ use super::fit::Fit;
 use super::fork::{Continuation, Fork};
 use super::liveness::{ArchiveActivity, Contact, Liveness, Watch};
 use super::missing_disks;
-use super::plan::{Plan, Step};
+use super::plan::{Action, Plan, Step};
 use super::request::{Goal, Request};
 use super::results::{PlanDetails, RecoveryPlan};
 use crate::backup::ahead::Ahead;
@@ -53,6 +53,9 @@ pub(super) trait Target {
     fn complete_plan(&mut self, plan: &mut Plan, decision: &Decision) -> Result<(), CommandError>;
 
     fn execute(&mut self, step: &Step, decision: &Decision) -> Result<(), CommandError>;
+
+    /// Starts a member that the run has stopped, and whose data is unchanged.
+    fn restart(&self, host: &str) -> Result<(), CommandError>;
 
     /// Passes on the consents that the operator has typed, so that no later step asks again.
     fn accept(&mut self, _consents: &[Consent]) {}
@@ -152,7 +155,10 @@ pub(super) fn run(target: &mut dyn Target, request: &Request, output: &Output) -
     // 5. Execute.
     for step in &plan.steps {
         commands::note_data_change()?;
-        target.execute(step, &decision)?;
+        match target.execute(step, &decision) {
+            Err(error) if step.action == Action::SaveMember => return Err(undo_stop(target, &plan, &situation, error)),
+            executed => executed?,
+        }
     }
     commands::note_data_in_place();
     let finished = target.finish(&plan);
@@ -167,6 +173,20 @@ pub(super) fn run(target: &mut dyn Target, request: &Request, output: &Output) -
         output.line("Clients may have seen revisions of the other history, so restart those that watch.");
     }
     Ok(exit)
+}
+
+/// Starts the members that were running, so that a refusal to give their keys up causes no outage.
+fn undo_stop(target: &dyn Target, plan: &Plan, situation: &Situation, mut error: CommandError) -> CommandError {
+    let stops = plan.steps.iter().filter(|step| step.action == Action::Stop);
+    for host in stops.flat_map(|step| &step.hosts) {
+        let was_running = situation
+            .member(host)
+            .is_some_and(|member| matches!(member.condition, Condition::Serving | Condition::NoLeader));
+        if was_running && let Err(failure) = target.restart(host) {
+            error = error.and(format!("The member of {host} stays stopped: {}", failure.cause()));
+        }
+    }
+    error
 }
 
 fn observe(target: &mut dyn Target, request: &Request) -> Result<(Situation, Reading), CommandError> {

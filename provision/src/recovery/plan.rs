@@ -142,7 +142,9 @@ impl Plan {
 
     fn save_keys(&mut self, side: &Side, situation: &Situation) {
         if let Some((host, ahead)) = side.stored_lead() {
-            return self.push(Action::SaveAhead(ahead.clone()), vec![host.clone()], SAVE_KEYS);
+            // This can fail, and needs no stopped member.
+            let save = Step::new(Action::SaveAhead(ahead.clone()), vec![host.clone()], SAVE_KEYS);
+            return self.steps.insert(0, save);
         }
 
         let is_reachable =

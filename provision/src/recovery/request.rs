@@ -3,6 +3,11 @@
 use crate::command::guard::Consent;
 use crate::config::StoragePrefix;
 
+/// The target of `--allow discard:` with which restored data may serve although its users could not be updated.
+pub(super) const REVOCATIONS: &str = "revocations";
+/// The target of `--allow discard:` with which a history is given up although its keys could not be saved.
+pub(super) const UNSAVED_KEYS: &str = "unsaved-keys";
+
 #[derive(Clone, Debug)]
 pub(super) struct Request {
     pub(super) goal: Goal,

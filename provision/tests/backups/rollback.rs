@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 
 use crate::archive::next_second;
 use crate::disaster::{FORCE, run, run_restore};
-use crate::host::{CommandOutput, Host, KEEP_ONE};
+use crate::host::{CommandOutput, Host, KEEP_ONE, flip_bit};
 use crate::member::tool;
 use crate::member::{Member, cluster, single_member};
 use crate::s3_server::{S3Server, SECRET, credentials};
@@ -276,4 +276,26 @@ fn content_shows_that_a_stopped_member_has_rewritten_the_revisions_of_a_backup()
     // The times of the writes show nothing if they are within the backup's second, or if a clock was wrong.
     std::fs::remove_file(members[0].data.join("member/times")).expect("removed");
     expect_finding(&host, &members[0], "there are two histories");
+}
+
+#[test]
+fn history_whose_keys_cannot_be_saved_is_given_up_only_with_consent() {
+    let (_dir, member) = single_member(1, 1);
+    let host = Host::for_member(&member, "");
+    let mut members = [member];
+    copy_disks(&mut members);
+    members[0].put("lost", "x");
+    host.backup("create", &[]).expect(0);
+    let name = host.names().remove(0);
+    roll_back(&mut members);
+    let [member] = members;
+    expect_finding(&host, &member, "two histories");
+    flip_bit(&host.backups().join(name).join("snapshot.db"));
+
+    let refused = recover(&host, &member, &[KEEP, CONFIRM]).expect(8);
+    refused.expect_text("--allow discard:unsaved-keys");
+    expect_finding(&host, &member, "two histories");
+
+    recover(&host, &member, &[KEEP, CONFIRM, "--allow=discard:unsaved-keys"]).expect_text("stay only in the backups");
+    expect_no_finding(&host, &member);
 }

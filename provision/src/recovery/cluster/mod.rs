@@ -360,6 +360,10 @@ impl Target for Cluster<'_> {
         self.execute_step(step, decision)
     }
 
+    fn restart(&self, host: &str) -> Result<(), CommandError> {
+        self.query(host, &requests::RecoveryStep::Start, "starting the member")
+    }
+
     fn plan_result(&self, _plan: &Plan) -> PlanDetails {
         PlanDetails::Scope {
             partial: self.hosts.iter().all(|host| host.state.member.is_none()),

@@ -178,14 +178,20 @@ impl Request for PreviewRestore {
 pub(super) enum RecoveryStep {
     /// Stops the member, and records the units that stop with it.
     Stop,
+    /// Starts it again, on the data that it had.
+    Start,
     /// Saves the keys of the stopped member.
-    SaveMember,
-    /// Saves the keys of the stored writes that the member of this cluster lacks.
-    SaveAhead(StoragePrefix),
+    SaveMember { may_fail: bool },
+    /// Saves the keys of the stored writes that the member of the cluster `serving` lacks.
+    SaveAhead { serving: StoragePrefix, may_fail: bool },
     /// Gives those writes up.
     DiscardAhead,
     /// Continues alone, with data that has at least the `revision` to which the operator has agreed.
-    Rebuild { data: RebuildData, revision: u64 },
+    Rebuild {
+        data: RebuildData,
+        revision: u64,
+        discards_revocations: bool,
+    },
     /// Continues alone, with stored data.
     Restore { restore: Restore, confirmation: String },
 }
@@ -202,7 +208,8 @@ impl RecoveryStep {
     pub(super) fn progress_text(&self) -> &'static str {
         match self {
             RecoveryStep::Stop => "stopping the member",
-            RecoveryStep::SaveMember | RecoveryStep::SaveAhead(_) => "saving the keys that are given up",
+            RecoveryStep::Start => "starting the member",
+            RecoveryStep::SaveMember { .. } | RecoveryStep::SaveAhead { .. } => "saving the keys that are given up",
             RecoveryStep::DiscardAhead => "recording the decision",
             RecoveryStep::Rebuild { .. } | RecoveryStep::Restore { .. } => "starting a cluster of one",
         }
@@ -217,22 +224,25 @@ impl Request for RecoveryStep {
     fn serve(self, global: &GlobalArguments, output: &Output) -> Result<(), CommandError> {
         if matches!(
             self,
-            RecoveryStep::Stop | RecoveryStep::SaveMember | RecoveryStep::SaveAhead(_)
+            RecoveryStep::Stop | RecoveryStep::SaveMember { .. } | RecoveryStep::SaveAhead { .. }
         ) {
             commands::note_partial_data_change()?;
         }
         match self {
             RecoveryStep::Stop => on_member(global, Access::None, output, |rebuild| rebuild.member.stop()),
-            RecoveryStep::SaveMember => on_member(global, Access::Full, output, |rebuild| {
-                rebuild.save_member();
-                Ok(())
-            }),
-            RecoveryStep::SaveAhead(serving) => on_member(global, Access::Full, output, |rebuild| {
-                rebuild.save_ahead(Some(serving));
-                Ok(())
+            RecoveryStep::Start => on_member(global, Access::None, output, |rebuild| rebuild.member.start(false)),
+            RecoveryStep::SaveMember { may_fail } => {
+                on_member(global, Access::Full, output, |rebuild| rebuild.save_member(may_fail))
+            }
+            RecoveryStep::SaveAhead { serving, may_fail } => on_member(global, Access::Full, output, |rebuild| {
+                rebuild.save_ahead(serving, may_fail)
             }),
             RecoveryStep::DiscardAhead => on_member(global, Access::None, output, |rebuild| rebuild.discard_ahead()),
-            RecoveryStep::Rebuild { data, revision } => on_member(global, Access::Full, output, |rebuild| {
+            RecoveryStep::Rebuild {
+                data,
+                revision,
+                discards_revocations,
+            } => on_member(global, Access::Full, output, |rebuild| {
                 rebuild.probe_members(&[], None)?;
                 rebuild.member.stop()?;
                 let data = match data {
@@ -240,7 +250,7 @@ impl Request for RecoveryStep {
                     RebuildData::Member => rebuild.read(Reading::Member, None)?,
                     RebuildData::Ahead(serving) => rebuild.read_ahead(Some(serving))?.1,
                 };
-                rebuild.install(data, revision).map(drop)
+                rebuild.install(data, revision, discards_revocations).map(drop)
             }),
             // The operator's machine lets the other hosts join, and then judges the health of the result.
             RecoveryStep::Restore { restore, confirmation } => require_exit(

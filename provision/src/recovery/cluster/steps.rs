@@ -13,6 +13,7 @@ use crate::deploy::{execute, plan};
 use crate::output::StepStatus;
 use crate::recovery::decision::{Data, Decision, Way};
 use crate::recovery::plan::{Action, Step};
+use crate::recovery::request::{REVOCATIONS, UNSAVED_KEYS};
 use crate::remote::Script;
 use crate::remote::request::{Outcome, Request};
 
@@ -29,8 +30,16 @@ impl Cluster<'_> {
                 )?;
             }
             Action::Stop => self.stop_members(&hosts)?,
-            Action::SaveMember => self.change(&hosts, &RecoveryStep::SaveMember)?,
-            Action::SaveAhead(ahead) => self.change(&hosts, &RecoveryStep::SaveAhead(ahead.serving))?,
+            Action::SaveMember => {
+                for host in hosts {
+                    let may_fail = self.request.discards(UNSAVED_KEYS) || decision.has_unread_member(host.name());
+                    self.change(&[host], &RecoveryStep::SaveMember { may_fail })?;
+                }
+            }
+            Action::SaveAhead(ahead) => {
+                let (serving, may_fail) = (ahead.serving, self.request.discards(UNSAVED_KEYS));
+                self.change(&hosts, &RecoveryStep::SaveAhead { serving, may_fail })?;
+            }
             Action::Rebuild => self.continue_alone(hosts[0], decision)?,
             Action::Assemble => self.assemble(decision)?,
             Action::DiscardAhead => self.change(&hosts, &RecoveryStep::DiscardAhead)?,
@@ -137,6 +146,7 @@ impl Cluster<'_> {
                 Data::Newest | Data::Stored => RebuildData::Newest(decision.comparison.wanted),
             },
             revision: decision.newest.source.position.revision,
+            discards_revocations: self.request.discards(REVOCATIONS),
         }
     }
 

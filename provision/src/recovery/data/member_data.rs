@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::backup::{BackupError, check_free_space, format_compact, remove_tree};
 use crate::clock::{self, Deadline};
+use crate::command::CommandError;
 use crate::config::{ByteSize, ClusterId, MemberId, cluster_id_from_flags};
 use crate::desired::DirKind;
 use crate::desired::space::{DATABASE_STEP, FileSystem};
@@ -82,8 +83,8 @@ pub(crate) fn restore_from_backup(
     new: &NewMember<'_>,
     tool: &ServerTool,
     deadline: Deadline,
-    adjust: impl FnOnce(MemberDirs<'_>),
-) -> Result<RestoreOutcome, BackupError> {
+    adjust: impl FnOnce(MemberDirs<'_>) -> Result<(), CommandError>,
+) -> Result<RestoreOutcome, CommandError> {
     let MemberDirs { data, wal } = dirs;
     // 1. Restore next to the present data.
     let restored = data.join(RESTORED);
@@ -109,13 +110,16 @@ pub(crate) fn restore_from_backup(
             bump: new.bump,
         },
         deadline.remaining(),
-    )?;
+    )
+    .map_err(BackupError::Tool)?;
     adjust(MemberDirs {
         data: &restored,
         wal: restored_wal.as_deref(),
-    });
+    })?;
     // 2. Check the restored data, and change its owner to the member's user.
-    let checked = tool.check(&restored, restored_wal.as_deref(), deadline.remaining())?;
+    let checked = tool
+        .check(&restored, restored_wal.as_deref(), deadline.remaining())
+        .map_err(BackupError::Tool)?;
     chown_like(&restored, data)?;
     if let (Some(restored_wal), Some(wal)) = (&restored_wal, wal) {
         chown_like(restored_wal, wal)?;
@@ -185,4 +189,36 @@ fn move_into(file: &Path, dir: &Path) -> Result<(), BackupError> {
     let target = dir.join(file.file_name().unwrap_or_default());
     std::fs::rename(file, &target).map_err(file_error("rename to", target.display()))?;
     Ok(sync_parent(&target)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::exit_code::Exit;
+
+    #[test]
+    fn failed_adjustment_leaves_the_data_in_place() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let (data, database) = (dir.path(), dir.path().join("member/db"));
+        std::fs::create_dir(data.join(MEMBER)).expect("a directory");
+        std::fs::write(&database, "old").expect("a file");
+        let new = NewMember {
+            name: "n1",
+            initial_cluster: "n1=http://127.0.0.1:2380",
+            advertised: "http://127.0.0.1:2380",
+            token: "token",
+            bump: None,
+        };
+
+        let restored = restore_from_backup(
+            MemberDirs { data, wal: None },
+            &database,
+            &new,
+            &ServerTool::new(Path::new("/bin/true")),
+            Deadline::within(Duration::from_secs(60)),
+            |_| Err(CommandError::refused("revoked users")),
+        );
+        assert_eq!(restored.expect_err("refused").exit(), Exit::RefusedForSafety);
+        assert_eq!(std::fs::read(database).expect("kept"), b"old");
+    }
 }

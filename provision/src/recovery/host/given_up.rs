@@ -9,38 +9,48 @@ use super::rebuild::Rebuild;
 use crate::backup::ahead::{self, Records};
 use crate::backup::catalog::HostIdentity;
 use crate::clock;
-use crate::command::{CommandError, shell_command};
+use crate::command::guard::Consent;
+use crate::command::{CommandError, Hint, shell_command};
 use crate::config::StoragePrefix;
 use crate::host::{file_error, sync_parent};
 use crate::output::StepStatus;
 use crate::recovery::data::SelectedSnapshot;
+use crate::recovery::request::UNSAVED_KEYS;
 use crate::survey::Reading;
 
 const PHASE: &str = "recover";
 
 impl Rebuild<'_> {
-    /// Saves the keys of the stopped member. Its data directory is kept too, so a failure need not prolong the outage.
-    pub(crate) fn save_member(&self) {
-        if let Err(error) = self
-            .read(Reading::Member, None)
+    /// Saves the keys of the stopped member. With `may_fail`, a failure is only a warning.
+    pub(crate) fn save_member(&self, may_fail: bool) -> Result<(), CommandError> {
+        self.read(Reading::Member, None)
             .and_then(|data| self.keep(&data.snapshot?))
-        {
-            self.warn(&format!(
-                "the keys that are given up stay only in the data that is moved aside: {error}"
-            ));
-        }
+            .or_else(|error| self.refuse_unsaved(&error, "in the data that is moved aside", may_fail))
     }
 
-    /// Saves the stored writes that the incarnation `serving` lacks. They may be given up because they cannot be read.
-    pub(crate) fn save_ahead(&self, serving: Option<StoragePrefix>) {
-        if let Err(error) = self
-            .read_ahead(serving)
+    /// Likewise for the stored writes that the incarnation `serving` lacks.
+    pub(crate) fn save_ahead(&self, serving: StoragePrefix, may_fail: bool) -> Result<(), CommandError> {
+        self.read_ahead(Some(serving))
             .and_then(|(_, data)| self.keep(&data.snapshot?))
-        {
-            self.warn(&format!(
-                "the keys that are given up stay only in the backups, until they expire: {error}"
-            ));
+            .or_else(|error| self.refuse_unsaved(&error, "in the backups, until they expire", may_fail))
+    }
+
+    /// The hint is no command, because this may run for a request from another machine.
+    fn refuse_unsaved(&self, error: &CommandError, place: &str, may_fail: bool) -> Result<(), CommandError> {
+        if may_fail {
+            self.warn(&format!("the keys that are given up stay only {place}: {error}"));
+            return Ok(());
         }
+        let cause = format!(
+            "no history was given up, because its keys cannot be saved: {}",
+            error.cause()
+        );
+        let consent = Consent::Discard(UNSAVED_KEYS.to_owned());
+        Err(CommandError::refused(cause)
+            .with_hints(error.hints().iter().cloned())
+            .hint(Hint::text(format!(
+                "to continue although the keys then stay only {place}, add {consent}"
+            ))))
     }
 
     /// Moves the snapshot out of the scratch directory, under a name that no retention removes.

@@ -19,7 +19,7 @@ use super::decision::{Data, Decision, Stored, Way};
 use super::liveness::{ArchiveActivity, Contact, Watch};
 use super::pipeline::Target;
 use super::plan::{Action, Plan, Step};
-use super::request::{Goal, Request};
+use super::request::{Goal, REVOCATIONS, Request, UNSAVED_KEYS};
 use super::results::{NoRebuild, PlanDetails, RebuiltMember};
 use crate::backup::ahead::Ahead;
 use crate::backup::first_backup;
@@ -127,7 +127,8 @@ impl<'a> ThisHost<'a> {
 
         let had_others = self.rebuild.is_alone() && self.rebuild.had_other_members();
         let data = self.chosen_data(decision)?;
-        self.rebuilt = Some(self.rebuild.install(data, decision.newest.source.position.revision)?);
+        let agreed = decision.newest.source.position.revision;
+        self.rebuilt = Some(self.rebuild.install(data, agreed, self.request.discards(REVOCATIONS))?);
         if had_others {
             self.rebuild.output.progress(
                 "Do not start the other members with their old data: they would form a second cluster. On each of their \
@@ -256,6 +257,7 @@ impl Target for ThisHost<'_> {
 
         let source = &decision.newest.source;
         if let Some(step) = plan.step_mut(&Action::Rebuild) {
+            access::require_known(rebuild, self.request.discards(REVOCATIONS))?;
             if rebuild.bump.is_some() || !rebuild.is_alone() {
                 *step = Step::new(
                     Action::Rebuild,
@@ -303,11 +305,13 @@ impl Target for ThisHost<'_> {
             Action::Stop => rebuild.member.stop()?,
             Action::SaveMember => {
                 self.data = None;
-                rebuild.save_member();
+                rebuild.save_member(
+                    self.request.discards(UNSAVED_KEYS) || decision.has_unread_member(&rebuild.own.name),
+                )?;
             }
             Action::SaveAhead(ahead) => {
                 self.data = None;
-                rebuild.save_ahead(Some(ahead.serving));
+                rebuild.save_ahead(ahead.serving, self.request.discards(UNSAVED_KEYS))?;
             }
             Action::Rebuild => self.install(decision)?,
             Action::Assemble if self.must_join(decision) => {
@@ -328,6 +332,10 @@ impl Target for ThisHost<'_> {
             }
         }
         Ok(())
+    }
+
+    fn restart(&self, _host: &str) -> Result<(), CommandError> {
+        self.rebuild.member.start(false)
     }
 
     fn plan_result(&self, plan: &Plan) -> PlanDetails {
@@ -373,6 +381,16 @@ impl Target for ThisHost<'_> {
             (exit, diagnosis) = (exit_of_recovery(&found), Some(found.json()));
         } else if !is_stopped && let Some(refused) = self.situation().diagnose().find(State::WritesRefused) {
             output.line(&refused.error(ErrorKind::Unhealthy).to_string());
+            exit = Exit::Unhealthy;
+        }
+
+        // A script must notice this, but must not replace the data once more.
+        if self
+            .rebuilt
+            .as_ref()
+            .is_some_and(|rebuilt| rebuilt.may_have_revoked_users)
+        {
+            output.line("The data is restored, but revoked applications may have access to it; see the warning above.");
             exit = Exit::Unhealthy;
         }
 

@@ -13,7 +13,7 @@ use super::peers::{self, NewCluster};
 use super::survey::HostData;
 use super::{access, archive_watch};
 use crate::backup::BackupError;
-use crate::backup::catalog::{self, BUMP_MIN};
+use crate::backup::catalog::{self, ANCESTOR_FILE, BUMP_MIN};
 use crate::backup::locations::BackupDirArguments;
 use crate::backup::replay::Recovery;
 use crate::client::contact::own_peer;
@@ -35,8 +35,6 @@ use crate::survey::Ancestor;
 const PHASE: &str = "restore";
 /// Long enough to fetch, restore and check a database of the largest recommended size on a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(2 * 3600);
-/// The file with the [`Ancestor`], in the maintenance state directory.
-const ANCESTOR_FILE: &str = "ancestor.json";
 
 // Where the member and its backups are.
 #[derive(Debug, Default, Args)]
@@ -80,6 +78,8 @@ pub(crate) struct Rebuilt {
     pub(crate) token: String,
     pub(crate) member: MemberId,
     pub(crate) cluster: ClusterId,
+    /// Whether it serves although the update of its users has failed.
+    pub(crate) may_have_revoked_users: bool,
 }
 
 impl<'a> Rebuild<'a> {
@@ -182,8 +182,14 @@ impl<'a> Rebuild<'a> {
     }
 
     /// Replaces the data of the stopped member, and starts it. The new cluster has a new ID, which keeps the old members
-    /// out. The operator has agreed to the revision `agreed`.
-    pub(crate) fn install(&self, data: HostData, agreed: u64) -> Result<Rebuilt, CommandError> {
+    /// out. The operator has agreed to the revision `agreed`, and with `discards_revocations` to the users of the snapshot.
+    pub(crate) fn install(
+        &self,
+        data: HostData,
+        agreed: u64,
+        discards_revocations: bool,
+    ) -> Result<Rebuilt, CommandError> {
+        access::require_known(self, discards_revocations)?;
         let (recovery, selected) = (&self.open(&data.reachable)?, &data.snapshot?);
         let revision = selected.position.revision;
         if revision < agreed {
@@ -216,12 +222,26 @@ impl<'a> Rebuild<'a> {
             );
             self.output.log(StepStatus::Warning, PHASE, &text, json!({}));
         }
-        let data = self.replace_data(selected, &new)?;
+
+        let mut needs_users = self.member.has_service();
+        let data = self.replace_data(selected, &new, |restored| {
+            // Several members must start from the same data.
+            if needs_users && self.is_alone() {
+                needs_users = !access::update_before_start(self, restored, discards_revocations)?;
+            }
+            Ok(())
+        })?;
         self.member.record(&new)?;
         commands::note_data_in_place();
         self.member.start(self.is_alone())?;
-        if self.member.has_service() {
-            access::update_after_start(self);
+
+        // The data is in place, so the remaining steps must run.
+        let failure = needs_users
+            .then(|| access::update_after_start(self))
+            .and_then(Result::err);
+        if let Some(error) = &failure {
+            self.output
+                .log(StepStatus::Warning, PHASE, &error.to_string(), json!({}));
         }
         Ok(Rebuilt {
             source: selected.description.clone(),
@@ -229,19 +249,19 @@ impl<'a> Rebuild<'a> {
             member: new.member_id(),
             cluster: new.cluster_id(),
             token,
+            may_have_revoked_users: failure.is_some(),
         })
     }
 
-    fn replace_data(&self, selected: &SelectedSnapshot, new: &NewMember<'_>) -> Result<RestoreOutcome, BackupError> {
+    fn replace_data(
+        &self,
+        selected: &SelectedSnapshot,
+        new: &NewMember<'_>,
+        adjust: impl FnOnce(MemberDirs<'_>) -> Result<(), CommandError>,
+    ) -> Result<RestoreOutcome, CommandError> {
         let bar = self.output.bar(PHASE);
         bar.message("restoring the data");
 
-        // Several members must start from the same data.
-        let adjust = |restored: MemberDirs<'_>| {
-            if self.member.has_service() && self.is_alone() {
-                access::update_before_start(self, restored);
-            }
-        };
         let dirs = self.member.dirs();
         let replaced = restore_from_backup(dirs, &selected.snapshot, new, &self.tool, self.deadline, adjust)?;
         bar.clear();
