@@ -27,7 +27,7 @@ pub(crate) use disk::data_disk::{
 };
 pub(crate) use files::account::{service_can_access, service_can_read};
 pub(crate) use files::credentials::Credentials;
-pub(crate) use files::own_entries::DirContent;
+pub(crate) use files::own_entries::{DirContent, ignore_in_git};
 pub(crate) use files::replace::{Ownership, parent_dir, remove_if_present, replace_file, sync_parent};
 pub(crate) use files::secret::read_secret;
 pub(crate) use files::set_aside::{is_set_aside, set_aside};

@@ -17,7 +17,7 @@ use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, TlsFiles, paral
 use crate::command::{CommandError, Failure, Hint, shell_command};
 use crate::config::{API_SERVER_CLIENT, HttpUrl, LeafRole};
 use crate::host::records::state_file;
-use crate::host::{Ownership, file_error, parent_dir, replace_file};
+use crate::host::{Ownership, file_error, ignore_in_git, parent_dir, replace_file};
 
 const SETTINGS_FILE: &str = "holdfast-client.json";
 
@@ -121,6 +121,8 @@ impl ApplicationDir {
     }
 
     pub(crate) fn write_pair(&self, certificate: &str, key: &str) -> Result<(), PkiError> {
+        create_dir(&self.path)?;
+        ignore_in_git(&self.key_path())?;
         write(&self.key_path(), key)?;
         write(&self.certificate_path(), certificate)
     }
@@ -274,17 +276,17 @@ fn read(path: &Path) -> Result<String, PkiError> {
     Ok(std::fs::read_to_string(path).map_err(file_error("read", path.display()))?)
 }
 
+fn create_dir(dir: &Path) -> Result<(), PkiError> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    Ok(created.map_err(file_error("create", dir.display()))?)
+}
+
 /// Keeps the owner and mode of an existing file, by which the application can read it.
 fn write(path: &Path, text: &str) -> Result<(), PkiError> {
     if cert_dir::read(path)?.as_deref() == Some(text) {
         return Ok(());
     }
-    let dir = parent_dir(path);
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(dir)
-        .map_err(file_error("create", dir.display()))?;
+    create_dir(parent_dir(path))?;
     let ownership = std::fs::metadata(path).map_or(Ownership::current_user(0o600), |old| Ownership {
         ids: Some((old.uid(), old.gid())),
         mode: old.mode() & 0o777,
@@ -314,6 +316,10 @@ mod tests {
         let dir = ApplicationDir::new(&first, settings).expect("a path");
         dir.write_settings("bundle").expect("written");
         dir.write_pair("certificate", "key").expect("written");
+        assert_eq!(
+            read(&first.join(".gitignore")).expect("a file"),
+            "/apiserver-etcd-client.key\n"
+        );
         let prepare = r#"mkdir "it's a" alone && cp -r first "it's a/copy" && cp first/client.env alone"#;
         Subprocess::new("sh")
             .args(["-c", prepare])

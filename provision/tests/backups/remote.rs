@@ -290,6 +290,8 @@ fn generated_key_opens_the_backups_and_is_never_overwritten() {
     };
     let printed: serde_json::Value = serde_json::from_slice(&keygen().stdout).expect("JSON");
     assert_eq!(keygen().status.code(), Some(3));
+    let ignored = std::fs::read_to_string(dir.path().join(".gitignore"));
+    assert_eq!(ignored.expect("a file"), "/identity.txt\n");
     let mode = std::os::unix::fs::MetadataExt::mode(&identity.metadata().expect("a file"));
     assert_eq!(mode & 0o777, 0o600);
 

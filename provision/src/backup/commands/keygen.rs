@@ -13,7 +13,7 @@ use serde::Serialize;
 use crate::backup::encryption::generate_identity;
 use crate::command::{CommandError, Hint};
 use crate::exit_code::Exit;
-use crate::host::{file_error, sync_parent};
+use crate::host::{file_error, ignore_in_git, remove_if_present, sync_parent};
 use crate::output::Output;
 
 #[derive(Debug, Args)]
@@ -44,6 +44,13 @@ pub(super) fn run(arguments: &KeygenArguments, output: &Output) -> Result<Exit, 
         }
         file => file.map_err(file_error("create", path.display()))?,
     };
+    if let Err(error) = ignore_in_git(path) {
+        remove_if_present(path)?;
+        return Err(
+            CommandError::from(error).hint(Hint::text("git would not ignore the key; choose another directory"))
+        );
+    }
+
     let identity = generate_identity();
     let recipient = identity.to_public().to_string();
     // The format of age-keygen.

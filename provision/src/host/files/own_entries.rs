@@ -2,15 +2,17 @@
 //! the access of such a directory, or moves its content, asks here first.
 
 use std::ffi::OsStr;
-use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::fs::OpenOptions;
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use provision_base::text::list_words;
 
 use crate::command::{CommandError, Hint};
 use crate::desired::DirKind;
-use crate::host::{HostError, file_error};
+use crate::host::records::state_file;
+use crate::host::{HostError, file_error, parent_dir};
 use crate::paths;
 
 // The patterns are globs with `*` and `?`. The package's postrm has those of the data and the backups too.
@@ -22,10 +24,11 @@ const BACKUPS: &str = "holdfast-????????T??????Z-r* log ahead trial*.scratch bef
 const CERTIFICATES: &str = "ca.crt peer-ca.crt server.crt server.key peer.crt peer.key client.crt client.key \
                             metrics.crt metrics.key *.crt.new *.key.new authority signer.json clock.json .*.provision-new";
 const APPLICATION: &str = "holdfast-client.json client.env ca.crt client.crt client.key reload-pending etcd \
-                           apiserver-etcd-client.crt apiserver-etcd-client.key kubeadm-etcd.yaml .*.provision-new";
+                           apiserver-etcd-client.crt apiserver-etcd-client.key kubeadm-etcd.yaml .gitignore \
+                           .*.provision-new";
 /// File systems and configuration tools leave these in a directory that nothing uses.
 const NEUTRAL: &str = "lost+found aquota.user aquota.group aquota.project quota.user quota.group .keep .keep_* .gitkeep \
-                       .snapshot .snapshots .zfs";
+                       .gitignore .snapshot .snapshots .zfs";
 /// How many foreign entries a message names.
 const NAMED_MAX: usize = 3;
 
@@ -140,6 +143,38 @@ impl DirContent {
     }
 }
 
+/// Adds the private key `file` to the `.gitignore` beside it, which also protects a copy of the directory. The other lines
+/// stay, and no other file is hidden.
+pub(crate) fn ignore_in_git(file: &Path) -> Result<(), HostError> {
+    let mut pattern = vec![b'/'];
+    for &byte in name_of(file).as_encoded_bytes() {
+        match byte {
+            b'\\' | b'*' | b'?' | b'[' | b' ' => pattern.extend([b'\\', byte]),
+            b'\n' | b'\r' => pattern.push(b'?'),
+            _ => pattern.push(byte),
+        }
+    }
+
+    let path = parent_dir(file).join(".gitignore");
+    let present = state_file::read_bytes(&path)?.unwrap_or_default();
+    if present.split(|byte| *byte == b'\n').any(|line| line == pattern) {
+        return Ok(());
+    }
+    if present.last().is_some_and(|byte| *byte != b'\n') {
+        pattern.insert(0, b'\n');
+    }
+    pattern.push(b'\n');
+
+    // git does not follow a link either.
+    OpenOptions::new()
+        .append(true)
+        .create(true)
+        .custom_flags(nix::libc::O_NOFOLLOW)
+        .open(&path)
+        .and_then(|mut list| list.write_all(&pattern))
+        .map_err(file_error("write", path.display()))
+}
+
 fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = std::fs::read_dir(dir)?.map(|entry| Ok(entry?.path()));
     let mut paths = entries.collect::<io::Result<Vec<_>>>()?;
@@ -245,6 +280,21 @@ mod tests {
         std::fs::remove_file(at("notes")).expect("removed");
         DirKind::Application.remove(&at("")).expect("removed");
         assert!(!at("").exists());
+    }
+
+    #[test]
+    fn gitignore_gets_each_key_once_and_keeps_its_lines() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let path = dir.path().join(".gitignore");
+        std::fs::write(&path, "target").expect("file");
+        for name in ["client.key", "a *.key", "client.key"] {
+            ignore_in_git(&dir.path().join(name)).expect("added");
+        }
+        let text = std::fs::read_to_string(&path).expect("file");
+        assert_eq!(text, "target\n/client.key\n/a\\ \\*.key\n");
+
+        assert!(DirKind::Application.owns(&path));
+        assert!(!DirKind::Certificates.content(dir.path()).expect("readable").is_shared());
     }
 
     #[test]

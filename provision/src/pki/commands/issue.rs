@@ -11,6 +11,7 @@ use crate::command::{CommandError, Hint, rerun, shell_command};
 use crate::config::{LeafRole, Spec, TimeSpan, VALIDITY_MAX, VALIDITY_MIN, is_certificate_name};
 use crate::desired::render::PEER_COMMON_NAME;
 use crate::exit_code::Exit;
+use crate::host::ignore_in_git;
 use crate::output::Output;
 use crate::pki::results::IssuedCertificates;
 use crate::pki::{self, CertDir, CertificateSpec, FileOwner, PkiError, TrustedCas};
@@ -90,6 +91,9 @@ pub(crate) fn issue(
     let signed = sign(&requests)?;
     let trust = TrustedCas::read(&signed.bundle).map_err(|why| PkiError::file(out.bundle_path(), why))?;
     out.create(false)?;
+    for role in &roles {
+        ignore_in_git(&out.key_path(*role))?;
+    }
     out.write_bundle(&signed.bundle)?;
     let now = clock::unix_seconds();
     let mut made = Vec::new();
