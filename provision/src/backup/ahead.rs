@@ -163,6 +163,12 @@ impl Ahead {
         matches!(&self.stored, Stored::Backup { name } if *name == meta.name)
     }
 
+    /// Whether a recovery that gives these writes up must first save their keys. The finding already says if they cannot
+    /// be read, and the backups of a copy stay with its machine.
+    pub(crate) fn must_be_saved(&self) -> bool {
+        !self.is_of_copy && !matches!(self.stored, Stored::Unreadable { .. })
+    }
+
     /// The incarnation `origin`, without what was stored after the rollback.
     pub(crate) fn history(&self, mut origin: Incarnation) -> Incarnation {
         if self.origin != self.serving {

@@ -37,7 +37,8 @@ impl Cluster<'_> {
                 }
             }
             Action::SaveAhead(ahead) => {
-                let (serving, may_fail) = (ahead.serving, self.request.discards(UNSAVED_KEYS));
+                let may_fail = self.request.discards(UNSAVED_KEYS) || !ahead.must_be_saved();
+                let serving = ahead.serving;
                 self.change(&hosts, &RecoveryStep::SaveAhead { serving, may_fail })?;
             }
             Action::Rebuild => self.continue_alone(hosts[0], decision)?,

@@ -311,7 +311,8 @@ impl Target for ThisHost<'_> {
             }
             Action::SaveAhead(ahead) => {
                 self.data = None;
-                rebuild.save_ahead(ahead.serving, self.request.discards(UNSAVED_KEYS))?;
+                let may_fail = self.request.discards(UNSAVED_KEYS) || !ahead.must_be_saved();
+                rebuild.save_ahead(ahead.serving, may_fail)?;
             }
             Action::Rebuild => self.install(decision)?,
             Action::Assemble if self.must_join(decision) => {
