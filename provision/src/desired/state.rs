@@ -160,6 +160,8 @@ pub(crate) const PENDING_UNIT: &str = "holdfast-pending.service";
 pub(crate) const PENDING_PATH: &str = "holdfast-pending.path";
 /// The service that completes an interrupted reload.
 pub(crate) const RELOAD_UNIT: &str = "holdfast-reload.service";
+/// The service that repeats a reload that systemd has merged into the start of the server.
+pub(crate) const DEFER_RELOAD_UNIT: &str = "holdfast-defer-reload.service";
 /// The socket of the read-only login, and the service that answers on it.
 pub(crate) const READ_ONLY_SOCKET_UNIT: &str = "holdfast-plan.socket";
 pub(crate) const READ_ONLY_UNIT: &str = "holdfast-plan.service";
@@ -316,6 +318,7 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
         unit(PENDING_UNIT, pending::service()?),
         unit(PENDING_PATH, pending::path()?),
         unit(RELOAD_UNIT, pending::reload_service()?),
+        unit(DEFER_RELOAD_UNIT, pending::defer_reload_service()?),
     ];
     if spec.backup.archive.enabled {
         files.push(unit(ARCHIVE_UNIT, backup::archive_service(spec)?));

@@ -236,7 +236,7 @@ fn units(case: &str) -> (tempfile::TempDir, Vec<PathBuf>) {
     let archive = usize::from(paths.iter().any(|path| path.ends_with(crate::desired::ARCHIVE_UNIT)));
     let os_update = 2 * usize::from(case == "full");
     let read_only_login = 2 * usize::from(case == "full");
-    let expected = 17 + renewal + data_disk + archive + os_update + read_only_login;
+    let expected = 18 + renewal + data_disk + archive + os_update + read_only_login;
     assert_eq!(paths.len(), expected, "server, services, timers");
     (dir, paths)
 }
