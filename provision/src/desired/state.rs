@@ -322,6 +322,7 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
     ];
     if spec.backup.archive.enabled {
         files.push(unit(ARCHIVE_UNIT, backup::archive_service(spec)?));
+        files.push(unit("holdfast-retry-archive.service", backup::retry_archive_service()?));
     }
     if backup::checks_at_boot(spec) {
         files.push(unit("holdfast-backup-check.service", backup::check_service(spec)?));

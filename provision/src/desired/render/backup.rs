@@ -31,6 +31,10 @@ struct CheckService<'a> {
 }
 
 #[derive(Template)]
+#[template(path = "etc/systemd/system/holdfast-retry-archive.service")]
+struct RetryArchiveService {}
+
+#[derive(Template)]
 #[template(path = "etc/systemd/system/holdfast-archive.service")]
 struct ArchiveService<'a> {
     dir: &'a str,
@@ -92,6 +96,10 @@ pub(in crate::desired) fn archive_service(spec: &Spec) -> Result<String, RenderE
         credentials: remote.map(Remote::writing_credentials).unwrap_or_default(),
     };
     render_template("holdfast-archive.service", &template)
+}
+
+pub(in crate::desired) fn retry_archive_service() -> Result<String, RenderError> {
+    render_template("holdfast-retry-archive.service", &RetryArchiveService {})
 }
 
 pub(in crate::desired) fn drill_service(spec: &Spec) -> Result<String, RenderError> {

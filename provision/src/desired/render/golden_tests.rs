@@ -233,7 +233,7 @@ fn units(case: &str) -> (tempfile::TempDir, Vec<PathBuf>) {
         _ => 0,
     };
     let data_disk = if ["tls", "full", "fleet"].contains(&case) { 2 } else { 0 };
-    let archive = usize::from(paths.iter().any(|path| path.ends_with(crate::desired::ARCHIVE_UNIT)));
+    let archive = 2 * usize::from(paths.iter().any(|path| path.ends_with(crate::desired::ARCHIVE_UNIT)));
     let os_update = 2 * usize::from(case == "full");
     let read_only_login = 2 * usize::from(case == "full");
     let expected = 18 + renewal + data_disk + archive + os_update + read_only_login;
