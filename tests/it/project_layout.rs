@@ -22,6 +22,7 @@ fn crate_dependencies_follow_the_layering() {
         ("certificates", &[]),
         ("dialer", &["certificates"]),
         ("timespec", &[]),
+        ("fast_commit", &[]),
         ("majority", &[]),
         ("sizing", &["proto"]),
         ("storage", &["etcd_types", "raft_types"]),
@@ -50,6 +51,7 @@ fn crate_dependencies_follow_the_layering() {
             "holdfast-server",
             &[
                 "etcd_types",
+                "fast_commit",
                 "majority",
                 "sizing",
                 "certificates",
@@ -74,6 +76,7 @@ fn crate_dependencies_follow_the_layering() {
                 "certificates",
                 "dialer",
                 "etcd_types",
+                "fast_commit",
                 "majority",
                 "sizing",
                 "provision-base",

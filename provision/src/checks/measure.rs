@@ -39,6 +39,8 @@ pub(crate) struct Measurements {
     pub(crate) data_storage: Option<Result<PathStorage, MeasureError>>,
     /// Whether `node.data_disk` is yet to be mounted. The storage is then that disk's, but speed and space are not.
     pub(crate) is_data_disk_pending: bool,
+    /// The file system of the log or the database, if the kernel may lose synced data on it.
+    pub(crate) fast_commit: Option<fast_commit::Affected>,
     pub(crate) fsync_rounds: Result<Vec<FsyncRound>, MeasureError>,
     /// Commit latencies, measured in the database's directory.
     pub(crate) commits: Result<Vec<FsyncRound>, MeasureError>,
@@ -139,6 +141,7 @@ pub(crate) fn measure_machine(spec: &Spec) -> Measurements {
         wal_storage: storage_of(spec, spec.wal_path()),
         data_storage: data_storage(spec),
         is_data_disk_pending: pending_data_device(spec).is_some(),
+        fast_commit: affected_by_fast_commit(spec),
         fsync_rounds: not_measured(),
         commits: not_measured(),
         baseline: None,
@@ -224,6 +227,18 @@ fn storage_of(spec: &Spec, dir: &AbsolutePath) -> Result<PathStorage, MeasureErr
 fn data_storage(spec: &Spec) -> Option<Result<PathStorage, MeasureError>> {
     let has_own_log = spec.wal_dir.is_some();
     has_own_log.then(|| storage_of(spec, &spec.data_dir))
+}
+
+/// On a file system without earlier syncs, only the disk probes reveal the feature, so this runs after them.
+fn affected_by_fast_commit(spec: &Spec) -> Option<fast_commit::Affected> {
+    let data_dir = spec.data_dir.as_path();
+    let is_disk_pending = pending_data_device(spec).is_some();
+    [spec.wal_path().as_path(), data_dir]
+        .into_iter()
+        // The file system below the mount point will not hold the data.
+        .filter(|dir| !(is_disk_pending && dir.starts_with(data_dir)))
+        .filter_map(|dir| dir.ancestors().find(|ancestor| ancestor.exists()))
+        .find_map(fast_commit::affected)
 }
 
 fn listen_ports(spec: &Spec) -> BTreeSet<u16> {

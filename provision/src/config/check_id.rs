@@ -72,9 +72,9 @@ checks! {
         name: "disk.filesystem",
         question: "What kind of file system holds the data?",
         why: "A database needs a file system that preserves synced data through a power failure, and that syncs without rewriting unrelated data.",
-        measured: "The magic number that statfs returns for the data directory.",
-        threshold: "ok: ext4, xfs. Warns: btrfs, zfs. Fails: tmpfs, overlay, nfs, cifs, 9p, ceph. Not determined: fuse and unknown types.",
-        fix: "Create an ext4 or xfs file system on a dedicated disk and mount it on the data directory.",
+        measured: "The magic number that statfs returns for the data directory. For ext4, also the release of the kernel and the count of fast commits in /proc/fs/ext4.",
+        threshold: "ok: ext4, xfs. Warns: btrfs, zfs. Fails: tmpfs, overlay, nfs, cifs, 9p, ceph, and ext4 with fast_commit on kernels 5.10 to 5.16 (except 5.15.27 and later 5.15 releases). Not determined: fuse and unknown types.",
+        fix: "Create an ext4 or xfs file system on a dedicated disk and mount it on the data directory. With fast_commit, use kernel 5.17 or newer, or unmount the file system and run: tune2fs -O ^fast_commit DEVICE",
         source: ETCD_HARDWARE,
     }
     DiskFsyncP99 {

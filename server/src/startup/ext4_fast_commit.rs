@@ -1,165 +1,21 @@
-//! Kernels 5.10 to 5.16 may lose synced data of a file that has grown, if ext4 has the feature `fast_commit` and
-//! power is lost. No program can prevent that, but the operator can, so the member warns at startup.
-
-use std::fs;
-use std::os::linux::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-
-use nix::sys::stat::{major, minor};
+//! The warning at startup about a kernel that may lose synced data on ext4 with `fast_commit`.
 
 use crate::startup::data_dir::DataDirPaths;
 
 /// Warns once if the member writes to an affected file system. This function must run after the syncs at startup,
 /// because those syncs increment the fast commit counter that it reads.
 pub(crate) fn warn_if_affected(paths: &DataDirPaths) {
-    let dirs = [&paths.data, &paths.wal];
-    if let Some(advice) = dirs.iter().find_map(|path| advice(path, Path::new("/"))) {
-        tracing::warn!("{advice}");
-    }
-}
-
-/// The warning for the file system of `path`, if it is affected. `root` contains `proc` and `sys`; reading them needs
-/// no privileges.
-fn advice(path: &Path, root: &Path) -> Option<String> {
-    let release = fs::read_to_string(root.join("proc/sys/kernel/osrelease")).ok()?;
-    let release = release.trim();
-    let device = device_of(path, root)?;
-    let statistics = root.join("proc/fs/ext4").join(&device).join("fc_info");
-    let is_affected = is_affected_kernel(release) && makes_fast_commits(&fs::read_to_string(statistics).ok()?);
-    is_affected.then(|| {
-        let (path, device) = (path.display(), device.display());
-        format!(
-            "{path} is on ext4 with the feature fast_commit (device {device}), and kernel {release} may lose \
-             synced data on it in a power failure; use kernel 5.17 or newer, or unmount it and turn the feature \
-             off with: tune2fs -O ^fast_commit /dev/{device}"
-        )
-    })
-}
-
-/// The kernel's name of the block device that holds `path`.
-fn device_of(path: &Path, root: &Path) -> Option<PathBuf> {
-    let device = fs::metadata(path).ok()?.st_dev();
-    let link = format!("sys/dev/block/{}:{}", major(device), minor(device));
-    let target = fs::read_link(root.join(link)).ok()?;
-    target.file_name().map(PathBuf::from)
-}
-
-/// Whether this kernel release has the `fast_commit` bugs, which were introduced in 5.10 and fixed in 5.15.27 and 5.17.
-/// Releases with a distribution's own numbering, such as 5.15.0-91, count as not fixed.
-fn is_affected_kernel(release: &str) -> bool {
-    let digits = release.split(|character: char| !character.is_ascii_digit());
-    let mut numbers = digits.map(|digits| digits.parse::<u32>().ok());
-    let mut next = || numbers.next().flatten();
-    let version = (next(), next(), next());
-    let (Some(major), Some(minor), patch) = version else {
-        return false;
-    };
-    match (major, minor) {
-        (5, 15) => patch.is_none_or(|patch| patch < 27),
-        (5, 10..=16) => true,
-        _ => false,
-    }
-}
-
-/// Whether ext4 has counted any fast commits since the file system was mounted. Without `fast_commit`, the count is 0.
-/// With that feature, every sync after a file has grown is a fast commit, unless ext4 falls back to a full commit.
-fn makes_fast_commits(statistics: &str) -> bool {
-    let counted = statistics.lines().find_map(|line| line.trim().strip_suffix(" commits"));
-    counted.is_some_and(|count| count.parse::<u64>().is_ok_and(|count| count > 0))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::fs::symlink;
-
-    use super::*;
-
-    /// [D17]
-    #[test]
-    fn kernels_5_10_to_5_16_are_affected_unless_patched() {
-        for release in [
-            "5.10.0",
-            "5.10.0-8-amd64",
-            "5.10.234",
-            "5.14",
-            "5.15.26",
-            "5.15.0-91-generic",
-            "5.16.20-200.fc35.x86_64",
-        ] {
-            assert!(is_affected_kernel(release), "{release}");
+    for path in [&paths.data, &paths.wal] {
+        if let Some(affected) = fast_commit::affected(path) {
+            tracing::warn!(
+                "{} is on ext4 with the feature fast_commit (device {}), and kernel {} may lose synced data on it in \
+                 a power failure; {}",
+                path.display(),
+                affected.device,
+                affected.kernel,
+                affected.remedy()
+            );
+            return;
         }
-        for release in [
-            "4.19.0-21-amd64",
-            "5.4.0",
-            "5.9.16",
-            "5.15.27",
-            "5.15.167.4-microsoft",
-            "5.17.0-rc1",
-            "6.1.0-10-amd64",
-            "6.10.3",
-            "15.10.0",
-            "5",
-            "",
-            "odd",
-            "99999999999.10.0",
-        ] {
-            assert!(!is_affected_kernel(release), "{release}");
-        }
-    }
-
-    fn statistics(commits: &str) -> String {
-        format!("fc stats:\n{commits} commits\n7 ineligible\n0 numblks\n0us avg_commit_time\nIneligible reasons:\n")
-    }
-
-    #[test]
-    fn fast_commits_are_detected_from_counter() {
-        assert!(makes_fast_commits(&statistics("1")));
-        assert!(makes_fast_commits(&statistics("48213")));
-        for none in [&statistics("0")[..], &statistics("-"), "", "7 ineligible\n"] {
-            assert!(!makes_fast_commits(none), "{none}");
-        }
-    }
-
-    /// A fake `proc` and `sys` whose only block device holds `path`.
-    fn fake_root(path: &Path, release: &str, commits: &str) -> tempfile::TempDir {
-        let root = tempfile::tempdir().unwrap();
-        let dir = |name: &str| {
-            let dir = root.path().join(name);
-            fs::create_dir_all(&dir).unwrap();
-            dir
-        };
-        let write = |parent, name, text: String| fs::write(dir(parent).join(name), text).unwrap();
-        write("proc/sys/kernel", "osrelease", format!("{release}\n"));
-        write("proc/fs/ext4/vdb1", "fc_info", statistics(commits));
-        let device = fs::metadata(path).unwrap().st_dev();
-        let link = format!("{}:{}", major(device), minor(device));
-        let target = "../../devices/virtual/block/vdb/vdb1";
-        symlink(target, dir("sys/dev/block").join(link)).unwrap();
-        root
-    }
-
-    /// [D17]
-    #[test]
-    fn warning_names_affected_path_and_fix() {
-        let path = tempfile::tempdir().unwrap();
-        let advice_for = |release, commits| {
-            let root = fake_root(path.path(), release, commits);
-            advice(path.path(), root.path())
-        };
-        let advice_given = advice_for("5.10.0-8-amd64", "3").unwrap();
-        for part in [
-            &path.path().display().to_string(),
-            "kernel 5.10.0-8-amd64",
-            "tune2fs -O ^fast_commit /dev/vdb1",
-        ] {
-            assert!(advice_given.contains(part), "{advice_given}");
-        }
-        assert_eq!(advice_for("5.10.0-8-amd64", "0"), None, "feature is off");
-        assert_eq!(advice_for("6.1.0-10-amd64", "3"), None, "kernel is fixed");
-
-        let root = fake_root(path.path(), "5.10.0", "3");
-        fs::remove_dir_all(root.path().join("sys")).unwrap();
-        assert_eq!(advice(path.path(), root.path()), None, "no block device");
-        assert_eq!(advice(Path::new("/absent"), root.path()), None);
     }
 }

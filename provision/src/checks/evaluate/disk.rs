@@ -168,7 +168,20 @@ pub(super) fn scheduler(storage: &StorageResult) -> Finding {
         .advice("write mq-deadline to /sys/block/NAME/queue/scheduler, or run: provision check --fix")
 }
 
-pub(super) fn filesystem(storage: &StorageResult) -> Finding {
+pub(super) fn filesystem(measured: &Measurements) -> Finding {
+    let Some(affected) = &measured.fast_commit else {
+        return worst_storage(measured, filesystem_type);
+    };
+    let value = format!(
+        "ext4 with fast_commit on {}, kernel {}",
+        affected.device, affected.kernel
+    );
+    let threshold = "no fast_commit on kernels 5.10 to 5.16";
+    let advice = format!("a power failure may lose synced data: {}", affected.remedy());
+    Finding::new(CheckId::DiskFilesystem, Verdict::Fail, value, threshold).advice(advice)
+}
+
+fn filesystem_type(storage: &StorageResult) -> Finding {
     const THRESHOLD: &str = "ext4 or xfs";
     let id = CheckId::DiskFilesystem;
     let PathStorage { filesystem, mount, .. } = match storage {

@@ -34,7 +34,7 @@ fn evaluate_check(id: CheckId, spec: &Spec, measured: &Measurements) -> Finding 
         CheckId::DiskEphemeral => {
             disk::worst_storage(measured, |storage| disk::ephemeral(spec, &measured.machine, storage))
         }
-        CheckId::DiskFilesystem => disk::worst_storage(measured, disk::filesystem),
+        CheckId::DiskFilesystem => disk::filesystem(measured),
         CheckId::DiskFsyncP99 => disk::fsync_p99(spec, measured),
         CheckId::DiskFsyncIops => disk::fsync_iops(measured),
         CheckId::DiskCommitP99 => trend::commit_p99(measured),

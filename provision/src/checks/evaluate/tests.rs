@@ -29,6 +29,7 @@ pub(in crate::checks) fn healthy_host() -> Measurements {
         }),
         data_storage: None,
         is_data_disk_pending: false,
+        fast_commit: None,
         fsync_rounds: Ok(vec![round(2); 3]),
         commits: Ok(vec![round(2); 3]),
         baseline: None,
@@ -286,6 +287,12 @@ fn file_system_type_determines_verdict() {
     check(id, Verdict::Fail, with(Filesystem::Network("nfs")));
     check(id, Verdict::Fail, with(Filesystem::Overlay));
     check(id, Verdict::Unknown, with(Filesystem::Fuse));
+    check(id, Verdict::Fail, |measured| {
+        measured.fast_commit = Some(fast_commit::Affected {
+            device: "vdb1".to_owned(),
+            kernel: "5.10.0-8-amd64".to_owned(),
+        });
+    });
     // The log has its own disk, and the database is on network storage.
     check(id, Verdict::Fail, |measured| {
         let mut elsewhere = storage_mut(measured).clone();
