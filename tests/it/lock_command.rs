@@ -171,6 +171,28 @@ async fn lock_is_shared_with_etcdctl_in_the_order_of_arrival() {
     assert_eq!(last.exit(), (0, String::new()));
 }
 
+/// The error output ends only when every process that has inherited it has ended.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn children_of_the_command_do_not_outlast_the_lock() {
+    let member = FIXTURE.start(Product::Holdfast).await;
+    let start = || {
+        let work = r#"(while [ -e "$GATE" ]; do sleep 0.1; done)"#;
+        let script = format!(r#"( {work} &); {work} & echo "$ETCD_LOCK_KEY"; wait"#);
+        let mut lock = tool(&member.url(), LOCK);
+        lock.args(["--", "/bin/sh", "-c", &script]);
+        Contender::start(lock)
+    };
+
+    let mut holder = start();
+    member.client().delete(holder.key(), "").await.expect("a delete");
+    assert_eq!(holder.exit().0, 1);
+
+    let mut holder = start();
+    holder.key();
+    holder.signal(Signal::SIGTERM);
+    assert_eq!(holder.exit().0, 128 + Signal::SIGTERM as i32);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_lock_is_a_failure() {
     let member = FIXTURE.start(Product::Holdfast).await;

@@ -99,10 +99,26 @@ async fn hold(
 
     let code = if let Some((program, words)) = arguments.command.split_first() {
         let mut child = ChildProcess::start(program, words, held.key(), held.revision())?;
+        let mut is_stopping = false;
         loop {
             tokio::select! {
-                code = child.wait() => break code?,
-                signal = signals.next() => child.forward(signal),
+                code = child.wait() => {
+                    // A shell that a signal has ended leaves its children behind, which must not outlast the lock.
+                    if is_stopping {
+                        tokio::select! {
+                            ended = child.terminate() => ended?,
+                            cause = &mut lost => {
+                                child.terminate().await?;
+                                return Err(was_lost(cause));
+                            }
+                        }
+                    }
+                    break code?;
+                }
+                signal = signals.next() => {
+                    is_stopping = true;
+                    child.forward(signal);
+                }
                 cause = &mut lost => {
                     print_error(&format!("holdfast lock: {}; terminating the command", was_lost(cause)));
                     child.terminate().await?;

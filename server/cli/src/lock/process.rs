@@ -1,16 +1,18 @@
 //! The command that runs under a lock, and the signals that would otherwise end the tool before it releases the lock.
 
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::future::poll_fn;
-use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::process::ExitStatusExt;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::task::Poll;
 use std::time::Duration;
 
+use nix::errno::Errno;
+use nix::sys::prctl::set_child_subreaper;
 use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getpgrp, tcgetpgrp};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::timeout;
@@ -19,6 +21,8 @@ use crate::CommandError;
 
 /// The time between SIGTERM and SIGKILL for a command that has lost its lock.
 const TERMINATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// SIGKILL is repeated at this interval, because a process may have forked while the others were listed.
+const KILL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The signals with which users and supervisors stop a process.
 pub(super) struct StopSignals(Vec<(Signal, unix::Signal)>);
@@ -57,9 +61,12 @@ fn is_ignored(signal: Signal) -> bool {
     status.is_ok_and(|status| status.sigign & (1 << (signal as u32 - 1)) != 0)
 }
 
-/// A running command. It stays in the tool's process group, so that it can use the terminal.
+/// A running command. It stays in the tool's process group, so that it can use the terminal. The tool adopts the command's
+/// orphans, so all processes that it has started remain descendants of the tool.
 pub(super) struct ChildProcess {
-    child: Child,
+    pid: Pid,
+    /// Set once the command has ended. Its pid may then belong to another process.
+    exit_code: Option<u8>,
     exits: unix::Signal,
 }
 
@@ -71,6 +78,7 @@ impl ChildProcess {
         revision: i64,
     ) -> Result<ChildProcess, CommandError> {
         let exits = listen(Signal::SIGCHLD)?;
+        set_child_subreaper(true).map_err(wait_failure)?;
         let child = Command::new(program)
             .args(words)
             .env("ETCD_LOCK_KEY", OsStr::from_bytes(key))
@@ -79,18 +87,40 @@ impl ChildProcess {
             .stdin(Stdio::null())
             .spawn()
             .map_err(|error| CommandError::environment(format!("cannot run {}: {error}", program.display())))?;
-        Ok(ChildProcess { child, exits })
+        Ok(ChildProcess {
+            pid: Pid::from_raw(child.id().cast_signed()),
+            exit_code: None,
+            exits,
+        })
     }
 
     /// Waits for the exit code. As in a shell, it is 128 plus the signal's number if a signal ended the command.
     pub(super) async fn wait(&mut self) -> Result<u8, CommandError> {
-        let failed = |error: io::Error| CommandError::environment(format!("cannot wait for the command: {error}"));
         loop {
-            if let Some(status) = self.child.try_wait().map_err(failed)? {
-                let code = status.code().or(status.signal().map(|signal| 128 + signal));
-                return Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1));
+            self.reap()?;
+            if let Some(code) = self.exit_code {
+                return Ok(code);
             }
             self.exits.recv().await;
+        }
+    }
+
+    /// Collects the children that have ended, and returns whether any is left.
+    fn reap(&mut self) -> Result<bool, CommandError> {
+        loop {
+            let (pid, code) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
+                Ok(WaitStatus::Exited(pid, code)) => (pid, code),
+                Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, 128 + signal as i32),
+                Ok(_) => return Ok(true),
+                Err(Errno::ECHILD) => return Ok(false),
+                // nix has no name for a real-time signal, and then drops the pid of the child that it has collected.
+                Err(Errno::EINVAL) if kill(self.pid, None) == Err(Errno::ESRCH) => (self.pid, 1),
+                Err(Errno::EINVAL) => continue,
+                Err(error) => return Err(wait_failure(error)),
+            };
+            if pid == self.pid {
+                self.exit_code.get_or_insert(u8::try_from(code).unwrap_or(1));
+            }
         }
     }
 
@@ -98,22 +128,59 @@ impl ChildProcess {
     /// second Ctrl-C.
     pub(super) fn forward(&self, signal: Signal) {
         let is_in_foreground = || File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(terminal) == Ok(getpgrp()));
-        if !(matches!(signal, Signal::SIGINT | Signal::SIGQUIT) && is_in_foreground()) {
-            self.send(signal);
+        let is_from_terminal = matches!(signal, Signal::SIGINT | Signal::SIGQUIT) && is_in_foreground();
+        if !is_from_terminal && self.exit_code.is_none() {
+            send(self.pid, signal);
         }
     }
 
+    /// Ends the command and every process that it has started. A shell would otherwise die and leave its work running.
     pub(super) async fn terminate(&mut self) -> Result<(), CommandError> {
-        self.send(Signal::SIGTERM);
-        if timeout(TERMINATION_TIMEOUT, self.wait()).await.is_err() {
-            self.send(Signal::SIGKILL);
+        let (mut signal, mut time) = (Signal::SIGTERM, TERMINATION_TIMEOUT);
+        while self.reap()? {
+            for pid in descendants()? {
+                send(pid, signal);
+            }
+            if let Ok(result) = timeout(time, self.wait_for_all()).await {
+                return result;
+            }
+            (signal, time) = (Signal::SIGKILL, KILL_INTERVAL);
         }
-        self.wait().await.map(drop)
+        Ok(())
     }
 
-    /// Call it only before `wait` has returned; afterwards, the pid may belong to another process.
-    fn send(&self, signal: Signal) {
-        // If the command has changed its user and cannot be signalled, the tool can only wait for it.
-        let _ = kill(Pid::from_raw(self.child.id().cast_signed()), signal);
+    async fn wait_for_all(&mut self) -> Result<(), CommandError> {
+        while self.reap()? {
+            self.exits.recv().await;
+        }
+        Ok(())
     }
+}
+
+fn send(pid: Pid, signal: Signal) {
+    // If a process has changed its user and cannot be signalled, the tool can only wait for it.
+    let _ = kill(pid, signal);
+}
+
+/// The processes below this one, each before its children.
+fn descendants() -> Result<Vec<Pid>, CommandError> {
+    let all = procfs::process::all_processes()
+        .map_err(|error| CommandError::environment(format!("cannot list the command's processes: {error}")))?;
+
+    // A process that cannot be read has ended meanwhile.
+    let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
+    for stat in all.flatten().flat_map(|process| process.stat()) {
+        children.entry(stat.ppid).or_default().push(stat.pid);
+    }
+    let (mut found, mut parents) = (Vec::new(), vec![Pid::this().as_raw()]);
+    while let Some(parent) = parents.pop() {
+        let of_parent = children.remove(&parent).unwrap_or_default();
+        found.extend(of_parent.iter().copied().map(Pid::from_raw));
+        parents.extend(of_parent);
+    }
+    Ok(found)
+}
+
+fn wait_failure(error: Errno) -> CommandError {
+    CommandError::environment(format!("cannot wait for the command: {error}"))
 }
