@@ -118,6 +118,29 @@ async fn changed_value_is_reported_until_it_is_replaced_and_compacted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn large_database_still_refuses_a_changed_value_after_a_restart() {
+    let mut member = single_member().await;
+    for number in 0..70 {
+        let filler = member
+            .client()
+            .put(format!("filler-{number}"), "x".repeat(1 << 20))
+            .await;
+        filler.expect("written");
+    }
+    member.terminate_async().await;
+    flip(&member.dir().database(), "value-042", Bit::InText);
+    member.restart().await;
+    scrub_until(&member, true).await;
+    let marker = member.dir().data().join("member/changed-records");
+    retry(async || fs::metadata(&marker).map_err(Status::from)).await;
+
+    member.terminate_async().await;
+    member.restart().await;
+    assert!(is_refused(&member, "key-042").await && !is_refused(&member, "key-043").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changed_key_fails_the_start_unless_the_scrub_is_off() {
     let mut member = single_member().await;
     member.terminate_async().await;

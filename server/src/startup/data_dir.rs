@@ -156,6 +156,10 @@ fn refuse_truncated_database(paths: &DataDirPaths, disk: &dyn Disk) -> Result<()
     Err(StartError::refused(&paths.data, reason))
 }
 
+/// While this file is in the data directory, even a large database is verified at the start. Otherwise the member would
+/// serve the records that it has refused, until its scrub reaches them again.
+pub(crate) const CHANGED_RECORDS: &str = "member/changed-records";
+
 fn reopen(
     config: &Config,
     paths: &DataDirPaths,
@@ -164,7 +168,11 @@ fn reopen(
 ) -> Result<OpenedDataDir, StartError> {
     let reopened = member::reopen(disk, paths, settings(config), ETCD_VERSION, log_notice)?;
     if config.corruption_checks.scrub.is_some() {
-        log_damaged_records(&reopened.verify_checksums_if_small()?);
+        if reopened.is_small() {
+            log_damaged_records(&reopened.verify_checksums_and_keys()?);
+        } else if !matches!(paths.data.join(CHANGED_RECORDS).try_exists(), Ok(false)) {
+            log_damaged_records(&reopened.verify_checksums()?);
+        }
     }
     let found = reopened.initial();
     v2_keys::check(config, disk, &reopened, querier)?;

@@ -5,6 +5,7 @@
 //! DATA/member/snap/<term>-<index>.snap    raft snapshots
 //! DATA/member/snap/<index>.snap.db        a database received from a leader
 //! DATA/member/index-checkpoint            a cache of the key index
+//! DATA/member/changed-records             that the next start must verify all records
 //! DATA/member/damaged                     why the member must not start
 //! DATA/member/diverged                    why the member must not serve
 //! DATA/member/last-reclaim                when space was last reclaimed
@@ -257,26 +258,31 @@ pub struct RecoveredDataDir {
 }
 
 impl RecoveredDataDir {
-    /// Compares the records with their checksums, if that does not delay the start noticeably. The member can start with
-    /// changed values, because it refuses to read them.
+    /// Whether reading all records does not delay the start noticeably.
+    pub fn is_small(&self) -> bool {
+        self.store.committed().size_in_use() < SMALL_DATABASE_BYTES
+    }
+
+    /// Compares the records with their checksums. Reads then refuse those that have changed.
+    ///
+    /// # Errors
+    /// If the database cannot be read.
+    pub fn verify_checksums(&self) -> Result<ChecksumReport, DataDirError> {
+        let report = self.machine.view().verify_all_checksums();
+        self.store.committed().release_resident_pages();
+        report.map_err(|source| DataDirError::Database {
+            path: self.store.path().to_owned(),
+            source: source.into(),
+        })
+    }
+
+    /// Like [`Self::verify_checksums`], for a key index that was built from the records. The member can start with changed
+    /// values, because it refuses to read them.
     ///
     /// # Errors
     /// If a record has changed otherwise, or is missing. The key index is then wrong, and so may be any read.
-    pub fn verify_checksums_if_small(&self) -> Result<ChecksumReport, DataDirError> {
-        if self.store.committed().size_in_use() >= SMALL_DATABASE_BYTES {
-            return Ok(ChecksumReport::default());
-        }
-
-        let path = self.store.path().to_owned();
-        let report = match self.machine.view().verify_all_checksums() {
-            Ok(report) => report,
-            Err(source) => {
-                let source = source.into();
-                return Err(DataDirError::Database { path, source });
-            }
-        };
-        self.store.committed().release_resident_pages();
-
+    pub fn verify_checksums_and_keys(&self) -> Result<ChecksumReport, DataDirError> {
+        let (path, report) = (self.store.path().to_owned(), self.verify_checksums()?);
         match report.damage.iter().find(|damage| damage.kind != DamageKind::Value) {
             None => Ok(report),
             Some(damage) => Err(DataDirError::Unusable {

@@ -4,10 +4,12 @@
 //! snapshot, and once in each interval. The hashes of compactions cost nothing, and are compared as well. A difference
 //! in them only starts a scrub, because the compaction may have deleted the damaged record.
 
+mod changed_records;
 mod etcd_members;
 mod steps;
 pub(crate) mod votes;
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -47,7 +49,7 @@ enum Outcome {
 }
 
 /// Scrubs until the future is dropped.
-pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
+pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>, data_dir: &Path) {
     let Some(interval) = checks.scrub else {
         return std::future::pending().await;
     };
@@ -57,7 +59,8 @@ pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
     let suspected = Notify::new();
     tokio::join!(
         scrub_repeatedly(checks, member.clone(), interval, &suspected),
-        etcd_members::run(&member, interval, &suspected)
+        etcd_members::run(&member, interval, &suspected),
+        changed_records::keep_marker(&member, data_dir)
     );
 }
 
