@@ -408,3 +408,18 @@ async fn list_of_keys_has_the_leases_of_its_revision() {
         assert_eq!(list(true).await, expected);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_lease_expires_on_a_member_that_a_teardown_has_hidden() {
+    let fixture = PRODUCTION.single_member("only the leader revokes leases");
+    let mut member = fixture.start(Product::Holdfast).await;
+    member.terminate_async().await;
+    member.add_environment(&[("HOLDFAST_KEEP_LEASES", "1")]);
+    member.restart().await;
+
+    let client = member.client();
+    let request = proto::etcdserverpb::LeaseGrantRequest { ttl: TTL_MIN, id: 7 };
+    client.lease.clone().lease_grant(request).await.expect("granted");
+    tokio::time::sleep(Duration::from_secs(2 * TTL_MIN.unsigned_abs())).await;
+    assert_eq!(leases(&client).await, [7]);
+}

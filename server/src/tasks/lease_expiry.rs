@@ -22,8 +22,15 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// to apply.
 const BATCH_KEYS: usize = 2048;
 
+/// `provision teardown` sets this for a member that it hides from the clients, which therefore cannot renew their leases.
+const KEEP_LEASES_VARIABLE: &str = "HOLDFAST_KEEP_LEASES";
+
 /// Revokes expired leases and writes checkpoints while this member is the leader. Runs until the future is dropped.
 pub(crate) async fn run(member: Arc<LocalMember>) {
+    if std::env::var_os(KEEP_LEASES_VARIABLE).is_some() {
+        tracing::warn!("{KEEP_LEASES_VARIABLE} is set, so no lease expires while this member leads");
+        return std::future::pending().await;
+    }
     tokio::join!(revoke_expired(&member), write_checkpoints(&member));
 }
 

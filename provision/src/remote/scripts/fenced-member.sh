@@ -27,6 +27,7 @@ CollectMode=inactive-or-failed
 
 [Service]
 EnvironmentFile=$variables
+Environment=HOLDFAST_KEEP_LEASES=1
 UnsetEnvironment=ETCD_LISTEN_CLIENT_HTTP_URLS
 Restart=no
 TimeoutStartSec=$3
