@@ -138,11 +138,37 @@ impl TryFrom<String> for Calendar {
         {
             return Ok(Calendar(with_current_zone(expression)));
         }
+        if let Some(meant) = from_cron(expression).filter(|meant| Schedule::parse(meant).is_some()) {
+            return Err(format!(
+                "{text:?} is in cron's notation; write it in that of systemd: {meant:?}"
+            ));
+        }
         Err(format!(
             "{text:?} is not a time in systemd's calendar notation; \
              write a time such as \"Sun 03:00\", \"*-*-* 02:00\" or \"daily\" (see: man systemd.time)"
         ))
     }
+}
+
+/// Translates the common schedules of cron: a keyword, or one time on every day, on one day of the week or of the month.
+fn from_cron(expression: &str) -> Option<String> {
+    if let Some(keyword) = expression.strip_prefix('@') {
+        return Some(keyword.to_owned());
+    }
+    let [minute, hour, day, "*", weekday] = Vec::from_iter(expression.split_whitespace())[..] else {
+        return None;
+    };
+    let days = match (day, weekday) {
+        ("*", "*") => "*-*-*".to_owned(),
+        (day, "*") => format!("*-*-{:02}", day.parse::<u8>().ok()?),
+        ("*", weekday) => {
+            let names = ["Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
+            (*names.get(weekday.parse::<usize>().ok()?)?).to_owned()
+        }
+        _ => return None,
+    };
+    let (hour, minute) = (hour.parse::<u8>().ok()?, minute.parse::<u8>().ok()?);
+    Some(format!("{days} {hour:02}:{minute:02}"))
 }
 
 fn with_current_zone(expression: &str) -> String {
@@ -171,6 +197,18 @@ mod tests {
 
     fn error_for(text: &str) -> String {
         Calendar::try_from(text.to_owned()).expect_err(text)
+    }
+
+    #[test]
+    fn schedule_of_cron_is_answered_with_that_of_systemd() {
+        for (cron, systemd) in [
+            ("0 3 * * 0", "Sun 03:00"),
+            ("30 2 * * *", "*-*-* 02:30"),
+            ("0 4 1 * *", "*-*-01 04:00"),
+            ("@daily", "daily"),
+        ] {
+            assert!(error_for(cron).ends_with(&format!("{systemd:?}")), "{cron}");
+        }
     }
 
     #[test]
@@ -207,8 +245,8 @@ mod tests {
     #[test]
     fn invalid_calendar_is_rejected_with_examples() {
         for input in [
-            "0 2 * * *",
-            "@daily",
+            "*/5 2 * * 1-5",
+            "@reboot",
             "Sunday 3am",
             "every day",
             "soon",

@@ -307,7 +307,7 @@ mod tests {
             ),
             (
                 "[storage]\nquota = 2147483648",
-                "quota needs a size with its unit, such as \"2GiB\"; it has the number 2147483648",
+                "2147483648 is not a size; write \"2GiB\"",
             ),
             (
                 "[defrag]\nsettle = 30",

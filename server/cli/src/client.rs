@@ -411,6 +411,10 @@ impl Connection {
                  use https://HOST:PORT with --cacert, --cert and --key, or their ETCDCTL_ variables ({})",
                 error_chain(cause)
             ),
+            None if status.message().contains("request is too large") => format!(
+                "{endpoint} failed to {action}: {}; the member's limit is --max-request-bytes",
+                status.message()
+            ),
             None if status.message().is_empty() => {
                 format!("{endpoint} failed to {action}: gRPC status {:?}", status.code())
             }

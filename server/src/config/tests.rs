@@ -622,6 +622,10 @@ const REJECTED: &[(&str, &[&str])] = &[
         "expected a whole number of bytes",
         &["quota-backend-bytes=abc", "quota-backend-bytes=9223372036854775808"],
     ),
+    (
+        "write 8589934592",
+        &["quota-backend-bytes=8Gi", "quota-backend-bytes=8GiB"],
+    ),
     ("unknown auto-compaction-mode \"foo\"", &["auto-compaction-mode=foo"]),
     ("time: invalid duration \"foo\"", &["auto-compaction-retention=foo"]),
     (

@@ -386,9 +386,15 @@ fn quota(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<Quota, Confi
     let bytes = parse_number(flag.text(settings))
         .and_then(|number| i64::try_from(number).ok())
         .ok_or_else(|| {
-            let reason = "parse error, expected a whole number of bytes; 0 is the default of 2 GiB, a \
-                      negative number disables the quota";
-            flag.invalid(settings, reason)
+            let size = flag.text(settings).parse::<bytesize::ByteSize>().ok();
+            let advice = match size.and_then(|size| i64::try_from(size.as_u64()).ok()) {
+                Some(bytes) => format!("write {bytes}"),
+                None => "0 is the default of 2 GiB, a negative number disables the quota".to_owned(),
+            };
+            flag.invalid(
+                settings,
+                format!("parse error, expected a whole number of bytes; {advice}"),
+            )
         })?;
     match u64::try_from(bytes) {
         Err(_) => Ok(Quota::Unlimited),

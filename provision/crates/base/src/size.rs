@@ -3,9 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde::de::{Error, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
-
-use crate::text::from_text;
 
 /// A number of bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,10 +67,11 @@ impl FromStr for ByteSize {
     type Err = String;
 
     fn from_str(text: &str) -> Result<ByteSize, String> {
-        let refuse = || {
-            format!(
+        let refuse = || match in_other_spelling(text) {
+            Some(meant) => format!("{text:?} is not a size; write \"{meant}\""),
+            None => format!(
                 "{text:?} is not a size; write a whole number and a unit, such as \"2GiB\" (units: B, KiB, MiB, GiB, TiB)"
-            )
+            ),
         };
         let digits = text.bytes().take_while(u8::is_ascii_digit).count();
         let (number, unit) = text.split_at(digits);
@@ -87,6 +87,24 @@ impl FromStr for ByteSize {
     }
 }
 
+/// What `text` means to Kubernetes (`8Gi`), systemd (`8G`) or etcd (bytes). `8GB` counts as binary too, as it does in etcd's
+/// documents. The settings do not accept these, so that a host can go back to a release that would refuse them.
+fn in_other_spelling(text: &str) -> Option<ByteSize> {
+    let text = text.trim().to_ascii_uppercase();
+    let short = text.strip_suffix('B').unwrap_or(&text);
+    let short = short.strip_suffix('I').unwrap_or(short);
+    let binary = if short.ends_with(['K', 'M', 'G', 'T']) {
+        format!("{short}iB")
+    } else {
+        short.to_owned()
+    };
+    let bytes = binary.parse::<bytesize::ByteSize>().ok()?.as_u64();
+
+    // A small number lacks its unit, and the parser saturates.
+    let is_plausible = (1 << 10..u64::MAX).contains(&bytes);
+    is_plausible.then_some(ByteSize(bytes))
+}
+
 crate::string_schema!(ByteSize, "A size with its unit, such as \"2GiB\".");
 
 impl serde::Serialize for ByteSize {
@@ -97,7 +115,28 @@ impl serde::Serialize for ByteSize {
 
 impl<'de> Deserialize<'de> for ByteSize {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<ByteSize, D::Error> {
-        from_text(deserializer, "a size with its unit, such as \"2GiB\"")
+        struct Size;
+
+        impl Visitor<'_> for Size {
+            type Value = ByteSize;
+
+            fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+                formatter.write_str("a size with its unit, such as \"2GiB\"")
+            }
+
+            fn visit_str<E: Error>(self, text: &str) -> Result<ByteSize, E> {
+                text.parse().map_err(E::custom)
+            }
+
+            fn visit_i64<E: Error>(self, number: i64) -> Result<ByteSize, E> {
+                match in_other_spelling(&number.to_string()) {
+                    Some(meant) => Err(E::custom(format!("{number} is not a size; write \"{meant}\""))),
+                    None => Err(E::invalid_type(Unexpected::Signed(number), &self)),
+                }
+            }
+        }
+
+        deserializer.deserialize_string(Size)
     }
 }
 
@@ -120,6 +159,20 @@ mod tests {
         assert_eq!("512 KiB".parse(), Ok(ByteSize::from_bytes(512 << 10)));
         for bad in ["", "2", "2GB", "2 gib", "-1GiB", "1.5GiB", "GiB", "99999999999TiB"] {
             assert!(bad.parse::<ByteSize>().is_err(), "{bad:?} was accepted");
+        }
+    }
+
+    #[test]
+    fn spelling_of_another_tool_is_answered_with_ours() {
+        for (text, ours) in [
+            ("8Gi", "8GiB"),
+            ("8G", "8GiB"),
+            ("8 gb", "8GiB"),
+            ("1.5GiB", "1536MiB"),
+            ("8589934592", "8GiB"),
+        ] {
+            let error = text.parse::<ByteSize>().expect_err(text);
+            assert!(error.ends_with(&format!("write \"{ours}\"")), "{error}");
         }
     }
 
