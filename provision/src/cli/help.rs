@@ -4,6 +4,7 @@ use clap::builder::Styles;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::table::COMMANDS;
 use crate::exit_code::Exit;
 use crate::output::{Output, wrap_text};
 
@@ -40,14 +41,17 @@ const MAIN: [Group; 4] = [
 /// The list of `provision commands`.
 const FURTHER: [Group; 4] = [
     (
-        "Steps that deploy and recover take for you",
-        &["join", "replace", "remove", "restart", "pki", "token"],
+        "Further commands for operators",
+        &["pki", "restart", "update-os", "members", "lock", "package"],
+    ),
+    (
+        "Commands that change a cluster host by host, without its file",
+        &["join", "replace", "remove", "token"],
     ),
     (
         "Commands that units and timers run",
         &[
             "reload",
-            "update-os",
             "repair",
             "metrics",
             "first-boot",
@@ -56,7 +60,6 @@ const FURTHER: [Group; 4] = [
             "greet",
         ],
     ),
-    ("Tools", &["members", "lock", "package"]),
     ("Help", &["help", "commands", "man", "completion"]),
 ];
 
@@ -67,10 +70,32 @@ pub(super) fn with_grouped_commands(program: clap::Command) -> clap::Command {
     let styles = program.get_styles();
     let (groups, header) = (render(&program, &MAIN, styles), styles.get_header());
     let template = format!(
-        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{groups}For single steps and tools, see: provision commands\n\n\
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{groups}For certificates, restarts, OS updates and more, see: provision commands\n\n\
          {header}Options:{header:#}\n{{options}}{{after-help}}"
     );
     program.help_template(template)
+}
+
+/// Hides each global flag in the help of the commands that refuse it. clap keeps a command's own flag of that name.
+pub(super) fn with_accepted_flags(program: clap::Command) -> clap::Command {
+    let flags = Vec::from_iter(program.get_arguments().filter(|flag| flag.is_global_set()).cloned());
+    program.mut_subcommands(|command| with_flags(command, "", &flags))
+}
+
+fn with_flags(command: clap::Command, parents: &str, flags: &[clap::Arg]) -> clap::Command {
+    let words = format!("{parents}{} ", command.get_name());
+    let rows = COMMANDS
+        .iter()
+        .filter(|row| format!("{} ", row.name).starts_with(&words));
+    let own = flags.iter().map(|flag| {
+        let is_accepted = rows.clone().any(|row| row.accepts(flag.get_id().as_str()));
+        flag.clone()
+            .hide(flag.is_hide_set() || !is_accepted)
+            .display_order(usize::from(u8::MAX))
+    });
+    command
+        .args(own)
+        .mut_subcommands(|inner| with_flags(inner, &words, flags))
 }
 
 /// The commands that `provision --help` leaves out.
@@ -125,6 +150,21 @@ mod tests {
         visible.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(grouped, visible);
+    }
+
+    #[test]
+    fn guides_tell_nobody_to_type_a_command_of_the_units() {
+        let (_, of_units) = FURTHER
+            .iter()
+            .find(|(heading, _)| heading.contains("units"))
+            .expect("a group");
+        for page in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides")).expect("the guides") {
+            let text = std::fs::read_to_string(page.expect("an entry").path()).expect("a page");
+            let typed = text.lines().filter_map(|line| line.strip_prefix("provision "));
+            for command in typed.filter_map(|line| line.split(' ').next()) {
+                assert!(!of_units.contains(&command), "{command}");
+            }
+        }
     }
 
     #[test]

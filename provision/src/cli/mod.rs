@@ -143,7 +143,7 @@ enum Command {
     Restore(restore::RestoreArguments),
     /// Get back to a healthy cluster after a lost member, a lost quorum or a total loss, with the newest data
     Recover(recover::RecoverArguments),
-    /// List the commands that the help leaves out: single steps, commands of units, and tools
+    /// List the commands that the help leaves out: further ones for operators, and those of units
     Commands,
     /// Export host metrics for node exporter: backups, certificates, drift, checks
     Metrics(metrics::MetricsArguments),
@@ -171,7 +171,7 @@ enum Command {
 
 /// The whole command line, also for completions and manual pages.
 pub(crate) fn definition() -> clap::Command {
-    help::with_grouped_commands(CommandLine::command())
+    help::with_grouped_commands(help::with_accepted_flags(CommandLine::command()))
 }
 
 /// Replaces the error of a command for backups that was given `--cluster FILE`, but runs only on a host.

@@ -74,7 +74,7 @@ fn recorded_command(invocation: &Invocation<'_>, role: Role) -> ShellCommand {
     let own = name.split(' ').fold(&root, |parent, word| {
         parent.find_subcommand(word).expect("the command line was parsed")
     });
-    let arguments = own.get_arguments().chain(root.get_arguments()).filter(|argument| {
+    let arguments = own.get_arguments().filter(|argument| {
         let id = argument.get_id().as_str();
         invocation.is_given(id) && !UNRECORDED_FLAGS.contains(&id)
     });

@@ -116,7 +116,11 @@ fn commands(name: &str, command: &clap::Command, earlier: &[&clap::Command]) -> 
 }
 
 fn arguments(command: &clap::Command) -> Vec<[String; 2]> {
-    let visible = command.get_arguments().filter(|argument| !argument.is_hide_set());
+    // The global flags stand once, with the program.
+    let is_repeated = |argument: &clap::Arg| argument.is_global_set() && command.get_name() != "provision";
+    let visible = command
+        .get_arguments()
+        .filter(|argument| !argument.is_hide_set() && !is_repeated(argument));
     visible.map(|argument| [usage(argument), meaning(argument)]).collect()
 }
 

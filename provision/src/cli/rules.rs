@@ -67,13 +67,7 @@ impl<'a> Invocation<'a> {
     pub(super) fn check_global_flags(&self) -> Result<(), CommandError> {
         let row = self.properties;
         let (name, _) = row.command_and_flag();
-        let flags = [
-            ("root", row.accepts_root),
-            ("config", row.config.is_some()),
-            ("profile", row.accepts_profile),
-        ];
-
-        for (flag, is_declared) in flags {
+        for flag in ["root", "config", "profile"] {
             if !self.is_given(flag) {
                 continue;
             }
@@ -81,7 +75,7 @@ impl<'a> Invocation<'a> {
                 let cause = format!("--{flag} is for one host, and cannot be combined with --cluster");
                 return Err(CommandError::usage(cause).hint(Hint::text("a cluster has all settings in its file")));
             }
-            if !is_declared {
+            if !row.accepts(flag) {
                 let hint = if flag == "root" {
                     let apply = shell_command!["provision", "apply", "--root", "DIR"];
                     Hint::run("only plan, apply and render work on a directory tree, as in", apply)

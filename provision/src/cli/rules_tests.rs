@@ -131,6 +131,22 @@ fn global_flag_is_refused_unless_declared() {
 }
 
 #[test]
+fn help_offers_a_global_flag_only_if_its_command_accepts_it() {
+    for row in COMMANDS {
+        let (name, _) = row.command_and_flag();
+        let line = ["provision"].into_iter().chain(name.split(' ')).chain(["--help"]);
+        let help = definition()
+            .try_get_matches_from(line)
+            .expect_err("the help")
+            .to_string();
+        for flag in ["root", "config", "profile", "json"] {
+            let is_offered = help.lines().any(|line| line.starts_with(&format!("      --{flag}")));
+            assert_eq!(is_offered, row.accepts(flag), "{name} --{flag}");
+        }
+    }
+}
+
+#[test]
 fn plan_with_pending_steps_exits_with_4_except_for_routine_maintenance() {
     let mut program = definition();
     let (without_steps, with_step) = (Output::from_process(true), Output::from_process(true));

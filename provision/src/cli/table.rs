@@ -222,6 +222,16 @@ impl Properties {
         self.unrecorded()
     }
 
+    /// Whether the command accepts this global flag.
+    pub(super) fn accepts(&self, flag: &str) -> bool {
+        match flag {
+            "root" => self.accepts_root,
+            "config" => self.config.is_some(),
+            "profile" => self.accepts_profile,
+            _ => true,
+        }
+    }
+
     /// The command, and the flag that selects this row.
     pub(super) fn command_and_flag(&self) -> (&'static str, Option<&'static str>) {
         match self.name.split_once(" --") {
