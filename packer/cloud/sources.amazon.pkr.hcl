@@ -16,7 +16,7 @@ source "amazon-ebs" "debian" {
   ssh_interface               = var.amazon_ssh_interface
 
   # User data has the token of a seed, so the image's instances and the build's own require IMDSv2.
-  imds_support = "v2.0"
+  imds_support = "v2.0" # If Packer does not know this, run: packer init packer/plugins
   metadata_options {
     http_endpoint               = "enabled"
     http_tokens                 = "required"

@@ -1,5 +1,5 @@
-# Bakes Holdfast into your own base, such as Debian's "genericcloud" image. Needs a current Packer; see docs/guides/own-template.md.
-#   packer plugins install github.com/hashicorp/qemu
+# Bakes Holdfast into your own base, such as Debian's "genericcloud" image. Needs Packer 1.9.5 or later; see docs/guides/own-template.md.
+#   packer plugins install github.com/hashicorp/qemu    # from Packer 1.10 on
 #   ssh-keygen -t ed25519 -N "" -f build-key
 #   packer build -var base=debian.qcow2 -var package=holdfast.deb packer/example
 

@@ -1,8 +1,8 @@
 # provision image inputs     # in a checkout: make image-inputs
-# packer init packer/image   # not with Packer 1.6
+# packer init packer/image   # only with Packer 1.10 or later
 # packer build packer/image  # or: packer build -var image=cluster packer/image
 #
-# Packer 1.6 rejects `required_plugins`, so the first command writes that block into a second file for later versions.
+# Earlier versions have the QEMU builder built in. For later ones, the first command writes `required_plugins` into a second file.
 
 source "qemu" "debian" {
   iso_url          = local.base_image

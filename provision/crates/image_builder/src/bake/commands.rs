@@ -15,7 +15,7 @@ use provision_base::output::{Output, print_stderr};
 use crate::artifacts::manifest::{ImageFormat, Manifest};
 use crate::bake::build::{self, BakePlan};
 use crate::bake::packer::{self, FinishOptions};
-use crate::bake::template::has_init;
+use crate::bake::template::needs_init;
 use crate::description::built_in;
 use crate::description::lookup::{built_in_store, read_description, released_images};
 use crate::support::error::{ImageError, file_error};
@@ -59,7 +59,7 @@ pub(crate) fn inputs(arguments: &BuildArguments, output: &Output) -> Result<(), 
     output.result(BakeInputs { folder: dir.clone() });
 
     print_stderr("The inputs are ready. Next:");
-    if has_init(packer::version().ok()) {
+    if needs_init(packer::version().ok()) {
         print_stderr(&format!("  {}", shell_command!["packer", "init", template.display()]));
     }
     print_stderr(&format!(

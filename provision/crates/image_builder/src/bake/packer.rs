@@ -14,7 +14,7 @@ use crate::support::programs::needed_libc;
 use crate::support::remove::remove;
 
 /// The first Packer without a built-in QEMU builder.
-const FIRST_WITHOUT_QEMU: (u32, u32) = (1, 10);
+pub(super) const FIRST_WITHOUT_QEMU: (u32, u32) = (1, 10);
 const INPUTS_FILE: &str = "inputs.json";
 
 /// The content of `inputs.json`, which the template and its post-processor read. Paths are absolute.

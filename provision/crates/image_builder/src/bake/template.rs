@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use provision_base::progress::warn;
 use serde::Serialize;
 
+use crate::bake::packer::FIRST_WITHOUT_QEMU;
 use crate::description::ImageDescription;
 use crate::description::built_in::GENERATED_FILE;
 use crate::support::error::{ImageError, file_error};
@@ -14,11 +15,10 @@ use crate::support::paths::absolute;
 use crate::support::remove::remove;
 use crate::support::sudo::create_dir_for_caller;
 
-/// The first Packer that accepts [`PLUGIN_BLOCK`]. Earlier ones have the QEMU builder built in.
-const FIRST_WITH_PLUGINS: (u32, u32) = (1, 7);
+/// Packer 1.6 rejects this block. With it, 1.7 to 1.9 would download a plugin in place of their built-in builder.
 const PLUGIN_BLOCK: &str = r#"# Written by `provision image inputs`, for `packer init`.
 packer {
-  required_plugins { # With Packer 1.6, prepare the inputs again, which removes this file.
+  required_plugins { # With a Packer before 1.10, prepare the inputs again, which removes this file.
     qemu = {
       source  = "github.com/hashicorp/qemu"
       version = ">= 1.0.9"
@@ -83,16 +83,16 @@ pub(super) fn text(template: &Path) -> Result<String, ImageError> {
     Ok(text)
 }
 
-/// Whether this version of Packer has `packer init`. One that is not installed yet counts as a current one.
-pub(super) fn has_init(packer: Option<(u32, u32)>) -> bool {
-    packer.is_none_or(|version| version >= FIRST_WITH_PLUGINS)
+/// Whether this version of Packer needs `packer init`. One that is not installed yet counts as a current one.
+pub(super) fn needs_init(packer: Option<(u32, u32)>) -> bool {
+    packer.is_none_or(|version| version >= FIRST_WITHOUT_QEMU)
 }
 
-/// Declares the QEMU plugin in the template if this version of Packer accepts that, and removes the declaration otherwise.
+/// Declares the QEMU plugin in the template if this version of Packer needs it, and removes the declaration otherwise.
 pub(super) fn fit_to_packer(template: &Path, packer: Option<(u32, u32)>) -> Result<(), ImageError> {
     // Packer refuses a second declaration of a plugin.
     let generated = template.join(GENERATED_FILE);
-    if !has_init(packer) || text(template)?.contains("/qemu\"") {
+    if !needs_init(packer) || text(template)?.contains("/qemu\"") {
         return if generated.exists() { remove(&generated) } else { Ok(()) };
     }
 
@@ -117,7 +117,7 @@ mod tests {
     use crate::description::built_in;
 
     #[test]
-    fn plugin_is_declared_once_unless_packer_is_too_old() {
+    fn plugin_is_declared_once_unless_packer_has_the_builder() {
         let dir = tempfile::tempdir().unwrap();
         built_in::export(dir.path(), Path::new("packer/image")).unwrap();
         let template = dir.path().join("packer/image");
@@ -126,8 +126,8 @@ mod tests {
             template.join(GENERATED_FILE).exists()
         };
         assert_eq!(
-            [None, Some((1, 6)), Some((1, 15))].map(is_generated),
-            [true, false, true]
+            [None, Some((1, 6)), Some((1, 10)), Some((1, 9)), Some((1, 15))].map(is_generated),
+            [true, false, true, false, true]
         );
 
         fs::write(template.join("own.pkr.hcl"), PLUGIN_BLOCK).unwrap();
