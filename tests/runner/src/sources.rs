@@ -111,10 +111,10 @@ fn hash_tree(directory: &Path, tier: Tier, hasher: &mut DefaultHasher) -> Result
 }
 
 fn concerns_every_release_job(path: &Path) -> bool {
-    // CI checks the documents. Only the runbook is a part of the packages.
+    // CI checks the documents. Only these two are a part of the packages.
     let is_document = path.extension().is_some_and(|extension| extension == "md") || path.starts_with("./docs");
     if is_document && path.is_file() {
-        return path.ends_with("docs/runbook.md");
+        return path.ends_with("docs/runbook.md") || path.ends_with("docs/guides/sizing.md");
     }
     !path.ends_with(catalog::JOBS_FILE) && !SCRIPT_DIRECTORIES.iter().any(|directory| path.ends_with(directory))
 }
