@@ -33,7 +33,7 @@ pub(super) fn require_known(rebuild: &Rebuild<'_>, has_consent: bool) -> Result<
     if has_consent || !rebuild.member.has_service() {
         return Ok(());
     }
-    access_in_force(rebuild.spec).map(drop).map_err(refusal)
+    access_in_force(rebuild.spec).map(drop).map_err(|error| refusal(&error))
 }
 
 /// Runs the data in a private server, so that the member never serves the users of the backup. Returns whether the data
@@ -56,7 +56,7 @@ pub(super) fn update_before_start(
     match updated {
         Ok(()) => Ok(true),
         Err(_) if has_consent => Ok(false),
-        Err(error) => Err(refusal(error)),
+        Err(error) => Err(refusal(&error)),
     }
 }
 
@@ -66,7 +66,7 @@ pub(super) fn update_after_start(rebuild: &Rebuild<'_>) -> Result<(), CommandErr
     let warn = |text: &str| {
         rebuild
             .output
-            .log(StepStatus::Warning, single_host::PHASE, text, json!({}))
+            .log(StepStatus::Warning, single_host::PHASE, text, json!({}));
     };
     let updated = update(rebuild, |wanted| {
         if clock::wait_for(ELECTION_TIMEOUT, || status_with_leader(spec)).is_some() {
@@ -104,7 +104,7 @@ fn update(
 }
 
 /// The hint is no command, because this may run for a request from another machine.
-fn refusal(error: CommandError) -> CommandError {
+fn refusal(error: &CommandError) -> CommandError {
     let cause = format!("no data was replaced, because {RISK}: {}", error.cause());
     let consent = Consent::Discard(REVOCATIONS.to_owned());
     CommandError::refused(cause)
@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn refusal_for_a_damaged_record_names_both_ways_on() {
         let damaged = state_file::parse::<History>(Path::new(history::PATH), b"{").map(drop);
-        let error = refusal(damaged.expect_err("damaged").into());
+        let error = refusal(&damaged.expect_err("damaged").into());
         assert_eq!(error.exit(), Exit::RefusedForSafety);
         for part in [history::PATH, "or remove it", "--allow discard:revocations"] {
             assert!(error.to_string().contains(part), "{error}");
