@@ -170,7 +170,7 @@ async fn compare(
     revision: i64,
 ) -> Result<(Plan, bool), CommandError> {
     let observe = async |session: &mut Session<'_>, request: RangeRequest| {
-        let advice = "later writes can no longer be told apart, so a plan without --plan-revision reverts them too; \
+        let advice = "later writes can no longer be told apart, so a plan at the present revision reverts them too; \
                       use --exclude for the keys to keep";
         let page = session.page(request).await;
         page.map_err(|status| keys::past_read_error(&session.connection, revision, &status, advice))
