@@ -502,7 +502,7 @@ mod tests {
             ("size = '8GiB'", Ok(8 << 30)),
             ("size = '8'", Err("and a unit")),
             ("size = '9000001KiB'", Err("whole number of MiB")),
-            ("size = '1.5GiB'", Err("whole number")),
+            ("size = '1.5GiB'", Err("1536MiB")),
             ("size = '1MiB'", Err("not between")),
             ("size = '99999999999999TiB'", Err("too large")),
             ("size = '8GiB'\ncolour = 1", Err("unknown field")),
