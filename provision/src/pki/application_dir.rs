@@ -122,7 +122,11 @@ impl ApplicationDir {
 
     pub(crate) fn write_pair(&self, certificate: &str, key: &str) -> Result<(), PkiError> {
         create_dir(&self.path)?;
-        ignore_in_git(&self.key_path())?;
+
+        // A renewal must not fail for a file that it does not need.
+        if !state_file::may_exist(&self.key_path()) {
+            ignore_in_git(&self.key_path())?;
+        }
         write(&self.key_path(), key)?;
         write(&self.certificate_path(), certificate)
     }

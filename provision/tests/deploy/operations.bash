@@ -35,7 +35,7 @@ client_certificate_is_issued_without_a_login() {
     operate 0 "client is valid until" "$issue"
     operate 0 world "holdfast get hello --endpoints https://$NETWORK.2:2379 --command-timeout=${STATE_SECONDS}s \
         --dial-timeout=${STATE_SECONDS}s --cacert issued/ca.crt --cert issued/client.crt --key issued/client.key"
-    operate 0 "" '[ -z "$(find issued -perm /077)" ]'
+    operate 0 "" '[ -z "$(find issued -perm /077 -not -name .gitignore)" ]'
     operate 3 "already exists" "$issue"
     expect 2 "" db-1 sh -c 'ls -d /run/provision/client.*'
 }
