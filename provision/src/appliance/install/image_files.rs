@@ -8,7 +8,7 @@ use provision_base::image_release::{ImageRelease, OS_RELEASE};
 use serde_json::json;
 
 use crate::clock;
-use crate::host::systemd::drop_in_origin::{IMAGE_RECORD, image_record};
+use crate::host::systemd::drop_in_origin::{IMAGE_RECORD, UNTIL_FIRST_BOOT, image_record};
 use crate::host::{HostError, Target, file_error};
 use crate::output::{Output, StepStatus};
 use crate::paths::{IMAGE_LAYERS, NODE_EXPORTER, UNIT_DIR};
@@ -39,7 +39,7 @@ pub(super) fn install(output: &Output) -> Result<(), HostError> {
         enable_unless_masked(name)?;
     }
     for service in MEMBER_SERVICES {
-        let drop_in = format!("{UNIT_DIR}/{service}.service.d/10-image.conf");
+        let drop_in = format!("{UNIT_DIR}/{service}.service.d/{UNTIL_FIRST_BOOT}");
         write_unless_present(&drop_in, include_str!("files/10-image.conf"))?;
     }
     write(IMAGE_RECORD, &image_record(&Target::Live)?, 0o644)?;

@@ -14,7 +14,7 @@ use crate::command::Failure;
 use crate::config::{AbsolutePath, ByteSize, ClientEntry, Cluster, Compaction, Spec, TlsMode, shared_ca_risk};
 use crate::desired::space::{DiskUsage, FileSystem};
 use crate::desired::state::{PENDING_PATH, READ_ONLY_SOCKET_UNIT, desired_units};
-use crate::desired::{ARCHIVE_UNIT, DEFRAG_UNIT, PKI_UNIT};
+use crate::desired::{ARCHIVE_UNIT, PKI_UNIT};
 use crate::diagnosis::BackupAge;
 use crate::diagnosis::evidence::DeniedPath;
 use crate::diagnosis::observation::{
@@ -28,7 +28,9 @@ use crate::host::network::addresses::missing_address;
 use crate::host::records::deployed;
 use crate::host::records::last_start::SinceLastStart;
 use crate::host::systemd::UnitReport;
-use crate::host::{MemberDirs, can_format_data_disk, is_data_disk_unmounted, maintenance, systemd};
+use crate::host::systemd::drop_in_origin::adds_condition;
+use crate::host::systemd::unit_files::read_text;
+use crate::host::{MemberDirs, Target, can_format_data_disk, is_data_disk_unmounted, maintenance, systemd};
 use crate::pki::expiry::first_to_expire;
 use crate::pki::{ApplicationDir, CertDir, CertificateStatus, ProblemKind, recorded_clock_jump};
 use crate::setup::first_boot_state;
@@ -145,19 +147,18 @@ pub(super) fn first_boot() -> Option<FirstBoot> {
 
 /// Why the last start of a timer's service has not done its work.
 fn job_failure(job: &UnitReport) -> Option<String> {
-    // Only the defragmentation has a condition of its own, with which the operator turns it off.
-    if !job.was_skipped || job.name == DEFRAG_UNIT {
+    if !job.was_skipped {
         return job.failure.clone();
     }
-    let sources = Vec::from_iter(
-        [job.name.as_str()]
-            .into_iter()
-            .chain(job.drop_ins.iter().map(String::as_str)),
-    );
-    Some(format!(
-        "systemd has skipped it for a condition in {}",
-        sources.join(" or ")
-    ))
+
+    // Our own conditions are meant to skip a job. A drop-in that cannot be read may have one of the operator's.
+    let may_have_condition = |path: &&String| match read_text(&Target::Live, path) {
+        Ok(text) => adds_condition(path, &text.unwrap_or_default()),
+        Err(_) => true,
+    };
+    let drop_in = job.drop_ins.iter().find(may_have_condition);
+    let skip = drop_in.map(|path| format!("systemd has skipped it for a condition in {path}"));
+    skip.or_else(|| job.failure.clone())
 }
 
 pub(super) fn units(spec: &Spec) -> Observed<Vec<Unit>> {

@@ -19,6 +19,8 @@ use crate::host::{HostError, Target, file_error};
 pub(crate) const IMAGE_RECORD: &str = "/usr/lib/holdfast/image-drop-ins.json";
 /// Generators are programs of packages. systemd empties their directories at each reload.
 pub(crate) const GENERATED: &str = "/run/systemd/generator";
+/// The name of the drop-in with which an image keeps a job from running before the first boot has finished.
+pub(crate) const UNTIL_FIRST_BOOT: &str = "10-image.conf";
 const DPKG: &str = "/usr/bin/dpkg";
 const RPM: &str = "/usr/bin/rpm";
 
@@ -36,6 +38,13 @@ type Hashes = BTreeMap<String, Sha256Hex>;
 pub(crate) fn is_own(path: &str, text: &str) -> bool {
     let is_description = path == DESCRIPTION_DROP_IN && parse_directives(text).iter().all(|it| it.key == "Description");
     is_description || binaries::is_own_drop_in(path, text) || data_move::is_guard(path, text)
+}
+
+/// Whether the drop-in can make systemd skip its unit, other than before the first boot.
+pub(crate) fn adds_condition(path: &str, text: &str) -> bool {
+    let is_condition = |key: &str| key.starts_with("Condition") || key.starts_with("Assert") || key == "ExecCondition";
+    let directives = parse_directives(text);
+    !Path::new(path).ends_with(UNTIL_FIRST_BOOT) && directives.iter().any(|directive| is_condition(&directive.key))
 }
 
 pub(crate) fn find(target: &Target, path: &str, text: &str) -> Result<Origin, HostError> {
@@ -147,4 +156,17 @@ fn owner(path: &str) -> Result<Option<(String, Subprocess)>, HostError> {
         return Ok(found.status.success().then_some((package, verify)));
     }
     Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_condition_of_the_operator_counts() {
+        let condition = "[Unit]\nConditionPathExists=/a\n";
+        assert!(adds_condition("/a.service.d/nas.conf", condition));
+        assert!(!adds_condition("/a.service.d/nice.conf", "[Service]\nNice=1\n"));
+        assert!(!adds_condition(&format!("/a.service.d/{UNTIL_FIRST_BOOT}"), condition));
+    }
 }
