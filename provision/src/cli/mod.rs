@@ -181,8 +181,9 @@ fn explain_cluster_flag(error: clap::Error, arguments: &[OsString]) -> clap::Err
         return error;
     }
     let advice = match arguments.get(1).and_then(|command| command.to_str()) {
-        Some("backup") => "Run it without --cluster, on one of the hosts",
+        Some("backup" | "lock") => "Run it without --cluster, on one of the hosts",
         Some("restore") => "To restore a whole cluster, run: provision deploy FILE --restore",
+        Some("upgrade") => "To upgrade a whole cluster, name the package in the file, and run: provision deploy FILE",
         _ => return error,
     };
     let text = format!("this command does not take a cluster's file. {advice}\n");
@@ -385,7 +386,14 @@ mod tests {
             let text = explain_cluster_flag(error, &arguments).to_string();
             text.contains("does not take a cluster's file")
         };
-        for command in ["backup drill", "backup verify", "backup undo /a --to 1m", "restore"] {
+        for command in [
+            "backup drill",
+            "backup verify",
+            "backup undo /a --to 1m",
+            "restore",
+            "lock show",
+            "upgrade",
+        ] {
             assert!(
                 is_explained(&format!("provision {command} --cluster cluster.toml")),
                 "{command}"

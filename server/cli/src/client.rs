@@ -76,14 +76,8 @@ pub(super) struct ClientArguments {
     #[arg(long, env = "ETCDCTL_INSECURE_TRANSPORT", value_name = "BOOL", value_parser = BoolishValueParser::new())]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     insecure_transport: Option<bool>,
-    /// Refused, because the tools look up no SRV records; use --endpoints.
-    #[arg(
-        short,
-        long,
-        env = "ETCDCTL_DISCOVERY_SRV",
-        value_name = "DOMAIN",
-        hide_short_help = true
-    )]
+    /// Only parsed to be refused, because the tools look up no SRV records.
+    #[arg(short, long, hide = true, env = "ETCDCTL_DISCOVERY_SRV", value_name = "DOMAIN")]
     discovery_srv: Option<String>,
     /// No effect; etcdctl uses it only with --discovery-srv.
     #[arg(long = "discovery-srv-name", value_name = "NAME", hide_short_help = true)]

@@ -39,8 +39,8 @@ const SHORT_COLUMNS: [usize; 7] = [0, 1, 4, 5, 8, 11, 13];
 
 /// Show the status of members.
 ///
-/// The output is that of `etcdctl endpoint status`; `-w table` names the columns. The exit code is 1 if an endpoint
-/// does not respond.
+/// A terminal gets a short table, and a pipe the output of `etcdctl endpoint status`; `-w table` names all its columns.
+/// The exit code is 1 if an endpoint does not respond.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     /// All members of the cluster, at the URLs that they advertise.
