@@ -23,13 +23,13 @@ const FIXTURE: Fixture = PRODUCTION
 
 /// Commands that are executed on a running member, in this order, each with a part of its output. `undo` gets `--yes`.
 const ONLINE_COMMANDS: &[(&str, &str)] = &[
-    // Getting started.
+    // Getting started, where `make appliance` has written a key.
     ("holdfast put greeting hello", "OK"),
     ("holdfast get greeting", "hello"),
     ("holdfast status", "127.0.0.1"),
     ("holdfast del greeting", "1"),
-    ("holdfast history greeting", "revision 3"),
-    ("holdfast undo greeting --to-revision 2", "Undone: 1 of 1"),
+    ("holdfast history greeting", "revision 4"),
+    ("holdfast undo greeting --to-revision 3", "Undone: 1 of 1"),
     ("etcdctl get greeting", "hello"),
     ("etcdctl put greeting hello", "OK"),
     ("curl http://localhost:2379/health", r#""health":"true""#),
@@ -43,7 +43,7 @@ const ONLINE_COMMANDS: &[(&str, &str)] = &[
     ),
     (
         r#"curl http://localhost:2379/v3/holdfast/usage -d '{"top": 5}'"#,
-        r#""keys":"1""#,
+        r#""keys":"2""#,
     ),
 ];
 
@@ -201,6 +201,7 @@ async fn documented_commands_work() {
         let printed = online(&command.replace("holdfast undo", "holdfast undo --yes"));
         assert!(printed.contains(expected), "{command}\n{printed}");
     };
+    online("holdfast put hello world");
     ONLINE_COMMANDS.iter().for_each(|step| check(*step, ""));
     online("holdfast put /app/config replicas=3 && holdfast snapshot save backup.db");
     // Times have a resolution of one second.
