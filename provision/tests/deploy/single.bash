@@ -61,10 +61,12 @@ web_is_renewed() {
     with_files /srv/web 0 OK "etcdctl put /web/renewed 1"
 }
 
-# hosts_are_unchanged FINGERPRINT: apart from the operator's file, and from the results of the timers and the archiver.
+# hosts_are_unchanged FINGERPRINT: apart from the operator's file, the results of the timers and the archiver, and the
+# record of a refused reload.
 hosts_are_unchanged() {
     local changes
-    changes=$(diff <(echo "$1") <(fingerprint) | grep '^[<>]' | grep -vE "$HOST_FILE |/provision/maintenance/|\.prom ") || true
+    changes=$(diff <(echo "$1") <(fingerprint) | grep '^[<>]' |
+        grep -vE "$HOST_FILE |/provision/maintenance/|\.prom |/provision/failed-reload\.json ") || true
     [ -z "$changes" ] || fail "a host was changed:"$'\n'"$changes"
 }
 
