@@ -12,7 +12,7 @@ use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::{offline_tool, requests};
 use prerequisites::available;
-use proto::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest};
+use proto::etcdserverpb::{LeaseTimeToLiveRequest, PutRequest, RangeRequest};
 use proto::mvccpb::KeyValue;
 use tonic::Status;
 
@@ -194,6 +194,14 @@ async fn member_that_finds_damage_after_a_fast_start_refuses_the_next_start() {
     start(&mut member, LOADED).await;
     let read = member.client().range(requests::get("large/30")).await;
     assert!(read.is_err());
+
+    // A read only fails, but a write cannot skip the record.
+    let update = PutRequest {
+        key: "large/30".into(),
+        prev_kv: true,
+        ..PutRequest::default()
+    };
+    assert!(member.client().kv.put(update).await.is_err());
     assert_eq!(member.wait_for_exit(30).code(), Some(3));
     member.launch();
     assert_eq!(

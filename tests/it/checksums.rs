@@ -10,7 +10,7 @@ use holdfast_tests::damage::{Bit, flip};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
 use holdfast_tests::{offline_tool, requests};
-use proto::etcdserverpb::HashRequest;
+use proto::etcdserverpb::{AuthRoleAddRequest, HashRequest};
 use proto::holdfastpb::ScrubRequest;
 use tonic::{Code, Status};
 
@@ -118,8 +118,26 @@ async fn changed_value_is_reported_until_it_is_replaced_and_compacted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn read_refuses_a_value_that_has_changed_since_the_last_scrub_and_starts_another() {
+    let member = single_member().await;
+    member
+        .client()
+        .conditions
+        .scrub(ScrubRequest {})
+        .await
+        .expect("started");
+    member.wait_for_log_line("finished a scrub", 0).await;
+    flip(&member.dir().database(), "value-042", Bit::InText);
+    assert!(is_refused(&member, "key-042").await && !is_refused(&member, "key-043").await);
+    assert_contains(
+        &member.wait_for_log_line("differs from its checksum", 0).await,
+        "key-042",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn large_database_still_refuses_a_changed_value_after_a_restart() {
+async fn large_database_refuses_a_changed_key_with_and_without_its_checkpoint() {
     let mut member = single_member().await;
     for number in 0..70 {
         let filler = member
@@ -128,16 +146,40 @@ async fn large_database_still_refuses_a_changed_value_after_a_restart() {
             .await;
         filler.expect("written");
     }
+    let checkpoint = member.dir().data().join("member/index-checkpoint");
+    retry(async || fs::metadata(&checkpoint).map_err(Status::from)).await;
     member.terminate_async().await;
-    flip(&member.dir().database(), "value-042", Bit::InText);
-    member.restart().await;
-    scrub_until(&member, true).await;
-    let marker = member.dir().data().join("member/changed-records");
-    retry(async || fs::metadata(&marker).map_err(Status::from)).await;
-
-    member.terminate_async().await;
+    flip(&member.dir().database(), "key-042", Bit::InText);
     member.restart().await;
     assert!(is_refused(&member, "key-042").await && !is_refused(&member, "key-043").await);
+
+    member.terminate_async().await;
+    fs::remove_file(checkpoint).expect("removed");
+    member.launch();
+    assert_eq!(member.wait_for_exit(30).code(), Some(3));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changed_role_is_reported_and_fails_the_check_and_the_start() {
+    let mut member = single_member().await;
+    let mut client = member.client();
+    let role = AuthRoleAddRequest {
+        name: "the-reader".to_owned(),
+    };
+    client.auth.role_add(role).await.expect("added");
+    client.maintenance.hash(HashRequest {}).await.expect("committed");
+    flip(&member.dir().database(), "reader", Bit::InText);
+    scrub_until(&member, true).await;
+
+    // Later commits do not cover the change up.
+    client.put("later", "").await.expect("written");
+    member.terminate_async().await;
+    assert_contains(
+        &check(&member).failure(3),
+        "a user, a role or a lease has changed on disk",
+    );
+    member.launch();
+    assert_eq!(member.wait_for_exit(30).code(), Some(3));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -151,7 +193,7 @@ async fn changed_key_fails_the_start_unless_the_scrub_is_off() {
 
     member.add_flags(&["--scrub-interval=0"]);
     member.restart().await;
-    assert!(!is_refused(&member, "key-043").await);
+    assert!(!is_refused(&member, "jey-042").await && !is_refused(&member, "key-043").await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

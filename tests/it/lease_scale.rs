@@ -113,6 +113,7 @@ fn leases_and_roles_do_not_keep_log_entries_in_memory() {
         lease_ttl_min: 1,
         persist_lease_checkpoints: false,
         learners_max: 1,
+        verifies_checksums: true,
     };
     let mut machine = StateMachine::open(store.committed().clone(), settings).expect("empty");
     let requests: [fn(&mut InternalRaftRequest); 4] = [

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::cluster::{Cluster, SMALL_LOG, retry};
-use holdfast_tests::damage::{Bit, flip, lose_newest_revision};
+use holdfast_tests::damage::{Bit, flip, flip_without_checksums, lose_newest_revision};
 use holdfast_tests::fixture::PRODUCTION;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
@@ -64,14 +64,6 @@ async fn assert_stops(cluster: &mut Cluster, index: usize) {
     cluster.wait_for_same_hash().await;
 }
 
-/// A role has no checksum, so only a comparison finds a change in it.
-async fn add_role(cluster: &Cluster) {
-    let role = AuthRoleAddRequest {
-        name: "the-reader".to_owned(),
-    };
-    cluster.members[0].client().auth.role_add(role).await.expect("added");
-}
-
 fn check(member: &Member) -> offline_tool::CommandOutput {
     offline_tool::run(["check".into(), "--data-dir".into(), member.dir().data()])
 }
@@ -95,7 +87,10 @@ async fn damaged_leader_or_follower_stops_and_the_others_continue() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_role_is_found() {
     let mut cluster = filled(3, &FREQUENT).await;
-    add_role(&cluster).await;
+    let role = AuthRoleAddRequest {
+        name: "the-reader".to_owned(),
+    };
+    cluster.members[0].client().auth.role_add(role).await.expect("added");
     flush(&cluster.members).await;
     flip(&cluster.members[1].dir().database(), "reader", Bit::InText);
     assert_stops(&mut cluster, 1).await;
@@ -149,20 +144,19 @@ async fn verdict_waits_for_the_third_member() {
 #[ignore = "slow"]
 async fn copy_of_a_damaged_leader_does_not_outvote_the_healthy_member() {
     let mut cluster = filled(3, &[&SMALL_LOG[..], &FREQUENT].concat()).await;
-    add_role(&cluster).await;
     cluster.members[2].terminate();
     let client = cluster.members[0].client();
     for _ in 0..200 {
         retry(async || client.put("later", "").await).await;
     }
     // A leader keeps its log for a follower that has only just stopped. After a restart, it must send a snapshot.
-    for member in &mut cluster.members[..2] {
-        member.restart().await;
-    }
-    flush(&cluster.members[..2]).await;
-    let status = cluster.members[0].client().status().await;
-    let leader = usize::from(status.header.expect("a header").member_id != status.leader);
-    flip(&cluster.members[leader].dir().database(), "reader", Bit::InText);
+    cluster.members[1].restart().await;
+    cluster.members[0].terminate_async().await;
+    flip_without_checksums(&cluster.members[0].dir().database(), "value-042");
+    cluster.members[0].restart().await;
+    let absent = cluster.members.remove(2);
+    cluster.make_leader(0).await;
+    cluster.members.push(absent);
     cluster.members[2].launch();
     cluster.members[2].wait_for_log_line(KEEPS_RUNNING, 0).await;
     cluster.members[2].restart().await;
@@ -172,6 +166,27 @@ async fn copy_of_a_damaged_leader_does_not_outvote_the_healthy_member() {
         member.wait_for_log_line(KEEPS_RUNNING, 0).await;
         assert_eq!(member.exited(), None);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn member_does_not_serve_a_snapshot_with_a_changed_key() {
+    let mut cluster = filled(3, &SMALL_LOG).await;
+    let mut receiver = cluster.members.remove(2);
+    receiver.terminate();
+    let client = cluster.members[0].client();
+    for _ in 0..200 {
+        retry(async || client.put("later", "").await).await;
+    }
+    for member in &mut cluster.members {
+        member.restart().await;
+    }
+    flush(&cluster.members).await;
+    flip(&cluster.leader().await.dir().database(), "key-042", Bit::InText);
+
+    receiver.launch();
+    assert_eq!(receiver.wait_for_exit(60).code(), Some(3));
+    assert_contains(&receiver.log(), "has changed on disk");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -41,6 +41,7 @@ pub(crate) const SETTINGS: StateMachineSettings = StateMachineSettings {
     lease_ttl_min: 2,
     persist_lease_checkpoints: false,
     learners_max: 1,
+    verifies_checksums: true,
 };
 
 /// The pace of commits, snapshots and compactions.

@@ -48,6 +48,7 @@ const READ_ONLY_SETTINGS: StateMachineSettings = StateMachineSettings {
     lease_ttl_min: 1,
     persist_lease_checkpoints: false,
     learners_max: 1,
+    verifies_checksums: true,
 };
 
 /// Why a tool ended without a result.

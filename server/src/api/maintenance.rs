@@ -360,7 +360,12 @@ fn database_hash(committed: &Committed) -> Result<u32, StorageError> {
         let is_meta = name == schema::META.as_bytes();
         for record in bucket.range(&[])? {
             let (key, value) = record?;
-            let excluded = [schema::CONSISTENT_INDEX, schema::TERM, schema::STORAGE_VERSION];
+            let excluded = [
+                schema::CONSISTENT_INDEX,
+                schema::TERM,
+                schema::STORAGE_VERSION,
+                schema::STATE_CHECKSUM,
+            ];
             if is_meta && excluded.contains(&&key[..]) {
                 continue;
             }

@@ -299,12 +299,15 @@ impl LocalMember {
     }
 
     /// Maps a failed read to a status. If the read found corruption, this also stops the member, because nothing that
-    /// the member sends to clients or other members could be trusted. A quarantined record is the exception: the scrub
-    /// knows it, and decides whether the member stops.
+    /// the member sends to clients or other members could be trusted. A record that differs from its checksum is the
+    /// exception: it is never served, and the scrub decides whether the member stops.
     pub(crate) fn handle_read_error(&self, error: impl Into<ApplyError>) -> Status {
         match error.into() {
             ApplyError::Rejected(refusal) => status::from_request_error(refusal),
-            ApplyError::Fatal(StateMachineError::Mvcc(fault @ MvccError::Quarantined { .. })) => {
+            ApplyError::Fatal(StateMachineError::Mvcc(fault @ MvccError::ChangedRecord { .. })) => {
+                if self.scrub.damage.load().is_none() {
+                    self.scrub.request.notify_one();
+                }
                 Status::data_loss(without_advice(&fault.to_string()))
             }
             ApplyError::Fatal(fault) => {

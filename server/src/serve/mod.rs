@@ -439,7 +439,7 @@ async fn run_background_tasks(
     let corruption = corruption::run(config.corruption_checks, member.clone());
     tokio::select! {
         () = corruption => unreachable!("corruption checks never end"),
-        () = scrub::run(config.corruption_checks, member.clone(), &config.data_dir) => unreachable!("it never ends"),
+        () = scrub::run(config.corruption_checks, member.clone()) => unreachable!("it never ends"),
         () = publish::follow_address(config, member) => unreachable!("it never ends"),
         () = quota_guard::run(member) => unreachable!("it never ends"),
         () = cluster_version::run(member.clone()) => unreachable!("it never ends"),

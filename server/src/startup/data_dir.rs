@@ -156,10 +156,6 @@ fn refuse_truncated_database(paths: &DataDirPaths, disk: &dyn Disk) -> Result<()
     Err(StartError::refused(&paths.data, reason))
 }
 
-/// While this file is in the data directory, even a large database is verified at the start. Otherwise the member would
-/// serve the records that it has refused, until its scrub reaches them again.
-pub(crate) const CHANGED_RECORDS: &str = "member/changed-records";
-
 fn reopen(
     config: &Config,
     paths: &DataDirPaths,
@@ -167,13 +163,7 @@ fn reopen(
     querier: &dyn ClusterQuerier,
 ) -> Result<OpenedDataDir, StartError> {
     let reopened = member::reopen(disk, paths, settings(config), ETCD_VERSION, log_notice)?;
-    if config.corruption_checks.scrub.is_some() {
-        if reopened.is_small() {
-            log_damaged_records(&reopened.verify_checksums_and_keys()?);
-        } else if !matches!(paths.data.join(CHANGED_RECORDS).try_exists(), Ok(false)) {
-            log_damaged_records(&reopened.verify_checksums()?);
-        }
-    }
+    log_damaged_records(&reopened.verify_index()?);
     let found = reopened.initial();
     v2_keys::check(config, disk, &reopened, querier)?;
     let RecoveredDataDir {
@@ -327,6 +317,7 @@ pub(crate) fn settings(config: &Config) -> StateMachineSettings {
         lease_ttl_min: ttl_min(config.heartbeat_interval, config.election_timeout),
         persist_lease_checkpoints: config.lease_checkpoint_persist,
         learners_max: config.max_learners,
+        verifies_checksums: config.corruption_checks.scrub.is_some(),
     }
 }
 

@@ -31,6 +31,7 @@ pub(super) const SETTINGS: StateMachineSettings = StateMachineSettings {
     lease_ttl_min: LEASE_TTL_MIN,
     persist_lease_checkpoints: false,
     learners_max: usize::MAX,
+    verifies_checksums: true,
 };
 
 /// A backup, and the log archive that follows it.

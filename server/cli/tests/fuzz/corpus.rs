@@ -29,6 +29,7 @@ pub(crate) const SETTINGS: StateMachineSettings = StateMachineSettings {
     lease_ttl_min: 1,
     persist_lease_checkpoints: false,
     learners_max: 1,
+    verifies_checksums: true,
 };
 
 /// The smallest possible segments, so that a few entries fill several.

@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use consensus::{ConfState, ConfigurationChange, Entry, HardState, Index, InitialState, NodeId, SnapshotMark};
-use mvcc::{Checkpoint, ChecksumReport, DamageKind, Revision};
+use mvcc::{Checkpoint, ChecksumReport, Revision};
 use state_machine::{
     Command, CommandError, LogPosition, MemberId, StateMachine, StateMachineSettings, schema, version_numbers,
 };
@@ -258,41 +258,15 @@ pub struct RecoveredDataDir {
 }
 
 impl RecoveredDataDir {
-    /// Whether reading all records does not delay the start noticeably.
-    pub fn is_small(&self) -> bool {
-        self.store.committed().size_in_use() < SMALL_DATABASE_BYTES
-    }
-
-    /// Compares the records with their checksums. Reads then refuse those that have changed.
+    /// See [`StateMachine::verify_index`].
     ///
     /// # Errors
-    /// If the database cannot be read.
-    pub fn verify_checksums(&self) -> Result<ChecksumReport, DataDirError> {
-        let report = self.machine.view().verify_all_checksums();
-        self.store.committed().release_resident_pages();
-        report.map_err(|source| DataDirError::Database {
+    /// If the key index is wrong, or the database cannot be read.
+    pub fn verify_index(&self) -> Result<ChecksumReport, DataDirError> {
+        self.machine.verify_index().map_err(|source| DataDirError::Database {
             path: self.store.path().to_owned(),
-            source: source.into(),
+            source,
         })
-    }
-
-    /// Like [`Self::verify_checksums`], for a key index that was built from the records. The member can start with changed
-    /// values, because it refuses to read them.
-    ///
-    /// # Errors
-    /// If a record has changed otherwise, or is missing. The key index is then wrong, and so may be any read.
-    pub fn verify_checksums_and_keys(&self) -> Result<ChecksumReport, DataDirError> {
-        let (path, report) = (self.store.path().to_owned(), self.verify_checksums()?);
-        match report.damage.iter().find(|damage| damage.kind != DamageKind::Value) {
-            None => Ok(report),
-            Some(damage) => Err(DataDirError::Unusable {
-                path,
-                what: format!(
-                    "it is damaged: {damage}; {DAMAGE_ADVICE}. If there is no better copy, start with \
-                     --scrub-interval=0 to use it anyway"
-                ),
-            }),
-        }
     }
 
     /// The initial state for consensus.

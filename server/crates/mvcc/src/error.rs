@@ -54,7 +54,7 @@ pub enum MvccError {
     },
     /// A record differs from its checksum. Other records can still be read.
     #[error("the record at revision {position} has changed on disk, and is not served; {DAMAGE_ADVICE}")]
-    Quarantined {
+    ChangedRecord {
         /// Position of the record in the history.
         position: ChangePosition,
     },

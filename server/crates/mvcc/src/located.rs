@@ -1,5 +1,5 @@
-//! The keys that a read has found in the index. Each record is compared with its key, because reads do not
-//! verify checksums, and a changed key could belong to another user.
+//! The keys that a read has found in the index. Each record is compared with its key, because a record may have
+//! no checksum, and a changed key could belong to another user.
 
 use std::ops::Range;
 

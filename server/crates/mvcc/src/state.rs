@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use storage::{Bucket, Committed, ValueRef};
 
-use crate::checksums::Quarantine;
+use crate::checksums::{CHECKSUM_BUCKET, Quarantine, ReadVerifier};
 use crate::error::{MvccError, ReadError, RevisionError};
 use crate::hash::KeyHash;
 use crate::history::{KeyHistory, KeyMetadata};
@@ -29,6 +29,9 @@ pub(crate) struct StoreState {
     pub(crate) recent: RecentRecords,
     pub(crate) committed: Committed,
     pub(crate) records: Option<Bucket>,
+    /// The checksums of `records`, unless reads ignore them.
+    pub(crate) chunks: Option<Bucket>,
+    pub(crate) ignores_checksums: bool,
     /// Records up to this revision are in `records`, later ones in `recent`.
     pub(crate) committed_revision: Revision,
     pub(crate) revision: Revision,
@@ -48,6 +51,8 @@ impl StoreState {
             recent: self.recent.clone(),
             committed: self.committed.clone(),
             records: self.records.clone(),
+            chunks: self.chunks.clone(),
+            ignores_checksums: self.ignores_checksums,
             committed_revision: self.committed_revision,
             revision: self.revision,
             compacted: self.compacted,
@@ -63,10 +68,18 @@ impl StoreState {
             "commits follow the applied revisions"
         );
         self.records = committed.bucket(KEY_BUCKET)?;
+        if !self.ignores_checksums {
+            self.chunks = committed.bucket(CHECKSUM_BUCKET)?;
+        }
         self.committed = committed;
         self.committed_revision = revision;
         self.recent.drop_up_to(revision);
         Ok(())
+    }
+
+    /// Every record must pass this before it is returned to a client.
+    pub(crate) fn verifier(&self) -> ReadVerifier<'_> {
+        ReadVerifier::new(self.chunks.as_ref(), &self.quarantine, self.committed_revision)
     }
 
     /// Resolves the revision of a request, and fails if that revision is not readable. `current` is the current
@@ -109,6 +122,9 @@ impl StoreState {
         } else {
             None
         };
+        if let Some(record) = &record {
+            self.verifier().verify(position, record)?;
+        }
         decode_pair(position, record)
     }
 
@@ -392,11 +408,12 @@ impl StoreState {
         all.resize_with(positions.len(), || None);
         if let Some(records) = &self.records {
             let keys = stored.iter().map(|(position, _)| encode_live(*position));
-            let mut slots = stored.iter().map(|(_, at)| *at);
+            let (mut slots, mut verifier) = (stored.iter().map(|(_, at)| *at), self.verifier());
             records.get_each(keys, |record| {
                 let at = slots.next().expect("one for each key");
                 let position = positions.get(at).position;
                 let record = record.ok_or(MvccError::MissingRecord { position })?;
+                verifier.verify(position, record.bytes())?;
                 all[at] = Some(read(positions.get(at), RecordRef::Stored(record))?);
                 Ok::<_, MvccError>(())
             })?;

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use storage::{Batch, Committed};
 
 use crate::checkpoint::{Checkpoint, IndexSnapshot};
-use crate::checksums::{self, ChecksumWriter};
+use crate::checksums::{self, CHECKSUM_BUCKET, ChecksumReport, ChecksumWriter};
 use crate::compaction::{Compaction, FINISHED_MARK, META_BUCKET, SCHEDULED_MARK};
 use crate::error::{MvccError, ReadError};
 use crate::range::{RangeQuery, RangeResult};
@@ -47,6 +47,8 @@ pub struct Store {
     pub(crate) compaction: Compaction,
     /// [`Store::written_bytes`] without the current batch.
     taken_bytes: u64,
+    /// The records from this revision on were read into the index when the store opened.
+    first_indexed: Revision,
 }
 
 /// Tracks the current batch and the batch that is being committed.
@@ -99,6 +101,7 @@ impl Store {
         let scheduled = read_mark(meta.as_ref(), SCHEDULED_MARK)?;
         let finished = read_mark(meta.as_ref(), FINISHED_MARK)?;
         let compacted = scheduled.max(finished);
+        let first_indexed = checkpoint.as_ref().map_or(Revision(0), |it| it.revision().next());
         let restored = match checkpoint {
             Some(checkpoint) => restore_from(checkpoint, records.as_ref(), compacted)?,
             None => restore(records.as_ref())?,
@@ -111,6 +114,8 @@ impl Store {
         let state = StoreState {
             index: SharedIndex::new(restored.index),
             recent: RecentRecords::default(),
+            chunks: committed.bucket(CHECKSUM_BUCKET)?,
+            ignores_checksums: false,
             committed,
             records,
             committed_revision: revision,
@@ -130,11 +135,28 @@ impl Store {
             checksums: ChecksumWriter::default(),
             compaction: Compaction::resume(scheduled, finished, awaited_batch),
             taken_bytes: restored.tail_bytes,
+            first_indexed,
         };
         Ok(OpenedStore {
             store,
             attached: restored.attached.into_iter().collect(),
         })
+    }
+
+    /// Makes reads return records as they are on disk. This is the last resort for a store without a better copy.
+    pub fn ignore_checksums(&mut self) {
+        (self.state.chunks, self.state.ignores_checksums) = (None, true);
+    }
+
+    /// Verifies the records that were read into the index when the store opened. Those in a checkpoint were verified
+    /// before it was written.
+    ///
+    /// # Errors
+    /// When the file cannot be read.
+    pub fn verify_indexed_records(&self) -> Result<ChecksumReport, MvccError> {
+        let report = self.view().verify_checksums(self.first_indexed..=Revision(i64::MAX));
+        self.state.committed.release_resident_pages();
+        report
     }
 
     /// The revision of the last change.

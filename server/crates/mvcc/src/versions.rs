@@ -51,6 +51,7 @@ impl View {
             let (at, record) = record?;
             Event::from_record(at, record.share()).map(|event| (at, event))
         });
+        let mut verifier = self.state.verifier();
         Ok(Box::new(events.filter_map(move |event| {
             let (at, event) = match event {
                 Ok(found) => found,
@@ -61,7 +62,7 @@ impl View {
             let is_in_range = !key.is_empty() && keys.contains(key);
             let change = KeyChange::new(at.position, at.tombstone);
             (is_in_range && self.survives_compaction(change, key))
-                .then(|| self.state.quarantine.check(at.position).map(|()| event))
+                .then(|| verifier.verify(at.position, event.pair.record()).map(|()| event))
         })))
     }
 }

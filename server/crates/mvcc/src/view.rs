@@ -114,10 +114,10 @@ impl View {
         &self,
         from: ChangePosition,
     ) -> Result<impl Iterator<Item = Result<Event, MvccError>> + '_, MvccError> {
-        let records = self.state.records_from(from)?;
-        Ok(records.map(|record| {
+        let (records, mut verifier) = (self.state.records_from(from)?, self.state.verifier());
+        Ok(records.map(move |record| {
             let (key, record) = record?;
-            self.state.quarantine.check(key.position)?;
+            verifier.verify(key.position, record.bytes())?;
             Event::from_record(key, record.share())
         }))
     }
@@ -150,7 +150,7 @@ impl View {
         &self,
         positions: impl IntoIterator<Item = ChangePosition>,
     ) -> impl Iterator<Item = Result<Event, MvccError>> {
-        let mut cursor = None;
+        let (mut cursor, mut verifier) = (None, self.state.verifier());
         positions.into_iter().map(move |position| {
             self.state.quarantine.check(position)?;
             let is_reached =
@@ -164,6 +164,7 @@ impl View {
                 .transpose()?
                 .filter(|(at, _)| at.position == position)
                 .ok_or(MvccError::MissingRecord { position })?;
+            verifier.verify(position, record.bytes())?;
             Event::from_record(at, record.share())
         })
     }

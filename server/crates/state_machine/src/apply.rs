@@ -5,7 +5,7 @@ mod invariants;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mvcc::{Checkpoint, KeyRange, LeaseId, Revision, RevisionEvents, Store, View};
+use mvcc::{Checkpoint, ChecksumReport, DamageKind, KeyRange, LeaseId, Revision, RevisionEvents, Store, View};
 use prost::Message;
 use proto::holdfastpb::QuotaRecord;
 use serde::{Deserialize, Serialize};
@@ -13,6 +13,7 @@ use storage::{Batch, Committed};
 
 use crate::alarm::{AlarmKind, Alarms};
 use crate::auth::{Auth, AuthChange, MEMBER_AUTH_REVISION};
+use crate::checksum::StateChecksum;
 use crate::command::{AlarmRequest, AuthRequest, Command, Identity, Operation, Request, RequestId, Txn};
 use crate::error::{ApplyError, RequestError, StateMachineError};
 use crate::kv::KvWriter;
@@ -83,6 +84,8 @@ pub struct StateMachineSettings {
     pub persist_lease_checkpoints: bool,
     /// Maximum number of learners in the cluster.
     pub learners_max: usize,
+    /// Whether data that differs from its checksum is refused. Only this setting may differ between members.
+    pub verifies_checksums: bool,
 }
 
 /// The result of applying an entry.
@@ -142,6 +145,7 @@ pub struct StateMachine {
     members_applied: u64,
     /// The applied position that was stored with the last batch.
     saved: LogPosition,
+    checksum: StateChecksum,
 }
 
 impl StateMachine {
@@ -156,6 +160,11 @@ impl StateMachine {
         checkpoint: Option<Checkpoint>,
         settings: StateMachineSettings,
     ) -> Result<StateMachine, StateMachineError> {
+        let checksum = StateChecksum::load(&committed)?;
+        if settings.verifies_checksums {
+            checksum.verify(&committed)?;
+        }
+
         let applied = read_position(&committed)?;
         let mut members = Members::load(&committed)?;
         members.set_learners_max(settings.learners_max);
@@ -176,6 +185,9 @@ impl StateMachine {
             leases.attach(&key, Some(lease));
         }
         let mut store = opened.store;
+        if !settings.verifies_checksums {
+            store.ignore_checksums();
+        }
         for name in missing {
             store.batch_mut().create_bucket(name);
         }
@@ -197,7 +209,26 @@ impl StateMachine {
             applied,
             members_applied: applied.index,
             saved: applied,
+            checksum,
         })
+    }
+
+    /// Verifies the records from which the key index was built. A member can run with changed values, because reads
+    /// refuse them; the report has those.
+    ///
+    /// # Errors
+    /// If a record has changed otherwise, or is missing. The key index is then wrong, and so may be any read.
+    pub fn verify_index(&self) -> Result<ChecksumReport, StateMachineError> {
+        if !self.settings.verifies_checksums {
+            return Ok(ChecksumReport::default());
+        }
+        let report = self.store.verify_indexed_records()?;
+        match report.damage.iter().find(|damage| damage.kind != DamageKind::Value) {
+            None => Ok(report),
+            Some(damage) => Err(StateMachineError::Changed {
+                what: damage.to_string(),
+            }),
+        }
     }
 
     /// Rebuilds the member list from the raft snapshot and the entries after it, up to this state's position, as etcd
@@ -441,6 +472,12 @@ impl StateMachine {
 
         let batch = self.store.batch_mut();
         self.auth.store_roles(batch);
+        self.checksum.follow(batch);
+
+        // etcd 3.4 may get this database as a snapshot, and changes leases without storing its applied index.
+        if self.members.is_version_at_least(3, 5) {
+            self.checksum.store(self.applied, batch);
+        }
         if self.applied.index > 0 {
             for (key, value) in [
                 (schema::CONSISTENT_INDEX, self.applied.index),

@@ -128,6 +128,12 @@ pub enum StateMachineError {
         /// What is wrong with the record.
         what: String,
     },
+    /// Data that the state in memory is built from differs from its checksum.
+    #[error("{what}; {DAMAGE_ADVICE}. If there is no better copy, start with --scrub-interval=0 to use it anyway")]
+    Changed {
+        /// What has changed.
+        what: String,
+    },
     /// An entry of the log cannot be applied.
     #[error("entry {index} of the log cannot be applied: {source}")]
     Entry {
@@ -166,7 +172,9 @@ impl StateMachineError {
             StateMachineError::Storage(error) | StateMachineError::Mvcc(mvcc::MvccError::Storage(error)) => {
                 error.is_damage()
             }
-            StateMachineError::Mvcc(_) | StateMachineError::InvalidRecord { .. } => true,
+            StateMachineError::Mvcc(_)
+            | StateMachineError::InvalidRecord { .. }
+            | StateMachineError::Changed { .. } => true,
             StateMachineError::Entry { .. } | StateMachineError::AheadOfSnapshot { .. } => false,
         }
     }

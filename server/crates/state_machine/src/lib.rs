@@ -6,6 +6,7 @@
 mod alarm;
 mod apply;
 mod auth;
+mod checksum;
 mod command;
 mod error;
 mod fast_decode;
@@ -28,6 +29,7 @@ pub use apply::{
     AppliedEntry, AuthoredRevisions, Downgrade, LogPosition, StateMachine, StateMachineSettings, read_position,
 };
 pub use auth::{Auth, AuthChange, AuthVersion, NewPassword, PasswordCheck, ROOT, Role, User};
+pub use checksum::verify_stored_state;
 pub use command::{
     AlarmRequest, AuthRequest, Command, CommandError, Compare, CompareOperand, CompareOperator, DeleteRange, Identity,
     Operation, Permission, PermissionKind, Put, PutLease, Request, RequestId, Txn, TxnRange, decode_member_change,

@@ -46,6 +46,8 @@ pub const CONF_STATE: &[u8] = b"confState";
 /// In [`META`]: the storage version as a string. This is the newest etcd version whose fields the file may contain.
 /// etcd 3.5 and older do not write this key.
 pub const STORAGE_VERSION: &[u8] = b"storageVersion";
+/// In [`META`]: the checksum of users, roles and leases. etcd does not have this key.
+pub const STATE_CHECKSUM: &[u8] = b"holdfastStateChecksum";
 /// In [`CLUSTER`]: the cluster version as a string, `X.Y.0`.
 pub const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 /// In [`CLUSTER`]: the cluster version as it would be without a downgrade. etcd does not have this key.

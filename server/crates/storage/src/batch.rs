@@ -53,6 +53,11 @@ impl Batch {
         self.buckets.get_mut(bucket).expect("just inserted")
     }
 
+    /// The changes of a bucket so far, in order. A delete has no value.
+    pub fn changes(&self, bucket: &str) -> &[(Bytes, Option<Bytes>)] {
+        self.buckets.get(bucket).map_or(&[], Vec::as_slice)
+    }
+
     /// Number of puts and deletes.
     pub fn operations(&self) -> usize {
         self.operations

@@ -245,6 +245,9 @@ impl AsRef<[u8]> for SharedExtent {
     }
 }
 
+/// A key and its value, in the mapped file.
+type BorrowedPair<'b> = (&'b [u8], &'b [u8]);
+
 /// A bucket in one committed state of the file.
 #[derive(Clone)]
 pub struct Bucket {
@@ -293,6 +296,21 @@ impl Bucket {
         let (state, mut range) = (&self.committed.state, self.range(from)?);
         let borrow = move |item: Item| Ok((state.slice(item.key)?, ValueRef::new(state, state.slice(item.value)?)));
         Ok(std::iter::from_fn(move || range.next_plain()).map(move |item| item.and_then(borrow)))
+    }
+
+    /// The first pair with a key `>= from`. Unlike a range, this usually allocates nothing.
+    pub fn first_from(&self, from: &[u8]) -> Result<Option<BorrowedPair<'_>>, StorageError> {
+        let (extent, leaf, _) = self.leaf_for(&SearchKey::new(from))?;
+        let damaged = |reason: String| self.committed.state.damaged_at(extent, &reason);
+        let index = leaf.lower_bound(from).map_err(damaged)?;
+        if index < leaf.count() {
+            let (flags, key, value) = leaf.leaf(index).map_err(damaged)?;
+            if flags & BUCKET_FLAG == 0 {
+                return Ok(Some((key, value)));
+            }
+        }
+        let next = self.borrowed_range(from)?.next().transpose()?;
+        Ok(next.map(|(key, value)| (key, value.bytes())))
     }
 
     /// Calls `visit` for each pair in ascending order. Stops at the first error from `visit` or from reading the file.

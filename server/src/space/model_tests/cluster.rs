@@ -26,6 +26,7 @@ const SETTINGS: StateMachineSettings = StateMachineSettings {
     lease_ttl_min: 1,
     persist_lease_checkpoints: false,
     learners_max: 1,
+    verifies_checksums: true,
 };
 
 struct Replica {

@@ -4,12 +4,10 @@
 //! snapshot, and once in each interval. The hashes of compactions cost nothing, and are compared as well. A difference
 //! in them only starts a scrub, because the compaction may have deleted the damaged record.
 
-mod changed_records;
 mod etcd_members;
 mod steps;
 pub(crate) mod votes;
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -49,7 +47,7 @@ enum Outcome {
 }
 
 /// Scrubs until the future is dropped.
-pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>, data_dir: &Path) {
+pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
     let Some(interval) = checks.scrub else {
         return std::future::pending().await;
     };
@@ -59,8 +57,7 @@ pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>, data
     let suspected = Notify::new();
     tokio::join!(
         scrub_repeatedly(checks, member.clone(), interval, &suspected),
-        etcd_members::run(&member, interval, &suspected),
-        changed_records::keep_marker(&member, data_dir)
+        etcd_members::run(&member, interval, &suspected)
     );
 }
 

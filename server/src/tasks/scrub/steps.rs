@@ -2,7 +2,7 @@
 
 use member::DataPart;
 use mvcc::{Revision, View};
-use state_machine::Auth;
+use state_machine::{Auth, verify_stored_state};
 use storage::without_advice;
 
 use crate::telemetry::damaged_records::log_damaged_records;
@@ -88,6 +88,7 @@ impl Step {
                 });
             }
             Step::Auth => {
+                verify_stored_state(view.committed())?;
                 let revision = Auth::load(view.committed())?.revision();
                 (DataPart::Rights { revision }, Some(Step::Revision))
             }

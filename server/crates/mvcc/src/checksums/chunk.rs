@@ -85,29 +85,70 @@ impl ChunkBuilder {
     }
 }
 
+/// Whether a chunk matches its own checksum.
+pub(super) fn is_intact(key: &[u8], value: &[u8]) -> bool {
+    value
+        .split_last_chunk()
+        .is_some_and(|(encoded, checksum)| crc32c_append(crc32c(key), encoded) == u32::from_le_bytes(*checksum))
+}
+
 /// The entries of a chunk; `None` if it is damaged.
 pub(super) fn decode(key: &[u8], value: &[u8]) -> Option<Vec<Entry>> {
-    let (encoded, checksum) = value.split_last_chunk()?;
-    if crc32c_append(crc32c(key), encoded) != u32::from_le_bytes(*checksum) {
+    if !is_intact(key, value) {
         return None;
     }
+    let mut entries = Entries::of(value);
+    let decoded = Vec::from_iter(&mut entries);
+    entries.rest.is_empty().then_some(decoded)
+}
 
-    let (mut rest, mut revision, mut entries) = (Cursor(encoded), Revision(0), Vec::new());
-    while !rest.0.is_empty() {
-        revision.0 = revision.0.checked_add(rest.number().ok()?)?;
-        let sub = u32::try_from(rest.varint().ok()?).ok()?;
-        let (record, after) = rest.0.split_first_chunk()?;
-        let (metadata, after) = after.split_first_chunk()?;
-        rest.0 = after;
-        entries.push(Entry {
+/// Decodes the entries of a chunk without verifying it, up to the first malformed one.
+#[derive(Clone)]
+pub(super) struct Entries<'c> {
+    rest: &'c [u8],
+    revision: Revision,
+}
+
+impl Entries<'_> {
+    pub(super) fn of(value: &[u8]) -> Entries<'_> {
+        Entries {
+            rest: &value[..value.len().saturating_sub(size_of::<u32>())],
+            revision: Revision(0),
+        }
+    }
+
+    /// Skips the entries before `position`, and returns the checksum at it, if there is one.
+    pub(super) fn skip_to(&mut self, position: ChangePosition) -> Option<Checksum> {
+        loop {
+            let mut after = self.clone();
+            let entry = after.next()?;
+            if entry.position >= position {
+                return (entry.position == position).then_some(entry.checksum);
+            }
+            *self = after;
+        }
+    }
+}
+
+impl Iterator for Entries<'_> {
+    type Item = Entry;
+
+    #[inline]
+    fn next(&mut self) -> Option<Entry> {
+        let mut cursor = Cursor(self.rest);
+        let revision = Revision(self.revision.0.checked_add(cursor.number().ok()?)?);
+        let sub = u32::try_from(cursor.varint().ok()?).ok()?;
+        let (record, rest) = cursor.0.split_first_chunk()?;
+        let (metadata, rest) = rest.split_first_chunk()?;
+        (self.rest, self.revision) = (rest, revision);
+        Some(Entry {
             position: ChangePosition { revision, sub },
             checksum: Checksum {
                 record: u32::from_le_bytes(*record),
                 metadata: u16::from_le_bytes(*metadata),
             },
-        });
+        })
     }
-    Some(entries)
 }
 
 #[cfg(test)]

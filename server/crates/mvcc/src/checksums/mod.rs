@@ -8,6 +8,7 @@
 
 mod chunk;
 mod quarantine;
+mod read;
 mod verify;
 
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use storage::{Batch, Committed};
 
 use self::chunk::{Checksum, ChunkBuilder, Entry};
 pub(crate) use self::quarantine::Quarantine;
+pub(crate) use self::read::ReadVerifier;
 pub use self::verify::{ChecksumReport, Damage, DamageKind, repair_records};
 use crate::error::MvccError;
 use crate::record::KeyValue;

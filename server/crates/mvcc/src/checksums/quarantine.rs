@@ -1,4 +1,5 @@
-//! The records that are known to be damaged. Reads of them fail, so that a member can serve all other keys.
+//! The records that a verification has found damaged. Reads then refuse also those that are missing, instead of stopping
+//! the member, and no longer trust what the index has taken from records.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -22,7 +23,7 @@ impl Quarantine {
     #[inline]
     pub(crate) fn check(&self, position: ChangePosition) -> Result<(), MvccError> {
         match self.damage_at(position) {
-            Some(_) => Err(MvccError::Quarantined { position }),
+            Some(_) => Err(MvccError::ChangedRecord { position }),
             None => Ok(()),
         }
     }

@@ -67,7 +67,7 @@ fn lose_record(member: Fixture, revision: i64) -> Fixture {
 }
 
 fn is_quarantined<T>(result: &Result<T, ReadError>) -> bool {
-    matches!(result, Err(ReadError::Fatal(MvccError::Quarantined { .. })))
+    matches!(result, Err(ReadError::Fatal(MvccError::ChangedRecord { .. })))
 }
 
 #[test]
@@ -99,10 +99,13 @@ fn every_changed_byte_of_a_record_is_found_and_classified() {
 fn changed_value_fails_every_read_of_it_and_no_other() {
     let mut member = change_value(filled(3, 1), 3);
     let earlier_view = member.store.view();
-    assert_eq!(verify(&member).damage[0].key.as_deref(), Some(&b"k1"[..]));
 
     let first = ChangePosition::first(Revision(0));
-    for view in [earlier_view, member.store.view()] {
+    for (view, is_verified) in [(member.store.view(), false), (earlier_view, true)] {
+        if is_verified {
+            assert_eq!(verify(&member).damage[0].key.as_deref(), Some(&b"k1"[..]));
+            assert!(view.find_changes(std::iter::empty(), first, 1, usize::MAX).is_none());
+        }
         assert!(is_quarantined(&view.get(b"k1", None)));
         assert!(is_quarantined(&view.range(&RangeQuery::new(KeyRange::All))));
         assert!(is_quarantined(&view.records(
@@ -111,7 +114,6 @@ fn changed_value_fails_every_read_of_it_and_no_other() {
             &mut Vec::new()
         )));
         assert!(view.history(Revision(2)).unwrap().any(|event| event.is_err()));
-        assert!(view.find_changes(std::iter::empty(), first, 1, usize::MAX).is_none());
         for keys in [single("k1"), KeyRange::All] {
             assert!(view.versions(&keys, first).unwrap().any(|event| event.is_err()));
         }
@@ -126,6 +128,49 @@ fn changed_value_fails_every_read_of_it_and_no_other() {
     member.commit();
     assert_all_verified(&member);
     assert!(!member.store.view().has_damaged_records());
+}
+
+/// The records fill several pages of chunks, in which a compaction has left gaps.
+#[test]
+fn reads_refuse_exactly_the_changed_records_without_a_verification() {
+    const KEYS: usize = 1500;
+    let mut member = filled(KEYS, 1);
+    for number in (0..KEYS).step_by(3) {
+        member.put(&format!("k{number}"), "again");
+    }
+    member.compact(member.store.revision());
+    member.commit();
+
+    let mut batch = Batch::new();
+    let mut expected = Vec::new();
+    for (number, (key, record)) in member.entries().into_iter().enumerate() {
+        let is_changed = number % 7 == 0;
+        if is_changed {
+            batch.put("key", key, flipped(&record, number % record.len(), 1));
+        }
+        let pair = mvcc::KeyValue::decode(record).unwrap();
+        expected.push((pair.key().to_vec(), pair.mod_revision, is_changed));
+    }
+    member.edit_while_open(batch);
+
+    let view = member.store.view();
+    let positions = expected.iter().map(|(_, revision, _)| ChangePosition::first(*revision));
+    let events = view
+        .events_at(positions)
+        .zip(view.history_from(ChangePosition::first(Revision(0))).unwrap());
+    for ((key, _, is_changed), (found, scanned)) in expected.iter().zip(events) {
+        let refused = [is_quarantined(&view.get(key, None)), found.is_err(), scanned.is_err()];
+        assert_eq!(refused, [*is_changed; 3], "{}", key.escape_ascii());
+    }
+}
+
+#[test]
+fn store_that_ignores_checksums_returns_the_changed_value() {
+    let mut member = change_value(filled(3, 1), 3);
+    member.store.ignore_checksums();
+    member.put("other", "value");
+    member.commit();
+    assert_eq!(member.store.get(b"k1").unwrap().unwrap().value(), b"value 0");
 }
 
 #[test]
@@ -152,6 +197,14 @@ fn damaged_checksums_accuse_no_record_and_end_with_a_compaction() {
     batch.put(CHECKSUM_BUCKET, key, flipped(&chunk, 5, 1));
     let mut member = member.edit(batch);
 
+    assert!(
+        member
+            .store
+            .view()
+            .history(Revision(2))
+            .unwrap()
+            .all(|event| event.is_ok())
+    );
     let report = verify(&member);
     assert_eq!((report.damaged_chunks.len(), report.damage.len()), (1, 0));
     member.compact(Revision(300));
@@ -273,6 +326,7 @@ proptest! {
                 },
             }
             prop_assert_eq!(verify(&member).problem(), None, "after {:?}", step);
+            prop_assert!(member.store.range(&RangeQuery::new(KeyRange::All)).is_ok(), "after {:?}", step);
         }
 
         if let Some(checksums) = before_swap {

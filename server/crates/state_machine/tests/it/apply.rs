@@ -20,7 +20,7 @@ use state_machine::{
     StateMachineSettings, TxnResult, read_position, schema,
 };
 use storage::disk::simulated::SimulatedDisk;
-use storage::{Committed, Store, check};
+use storage::{Batch, Committed, Store, check};
 
 use crate::common::{compaction, delete_request, lease_grant, lease_revoke, member, op, put_request, txn_of};
 
@@ -28,6 +28,7 @@ const SETTINGS: StateMachineSettings = StateMachineSettings {
     lease_ttl_min: 2,
     persist_lease_checkpoints: false,
     learners_max: 1,
+    verifies_checksums: true,
 };
 
 /// A state machine with a database on a simulated disk.
@@ -678,6 +679,74 @@ fn auth_enabled_fixture() -> Fixture {
         assert_eq!(fixture.apply(request).result, Ok(CommandResult::Done));
     }
     fixture
+}
+
+/// A committed state with a user, a lease, and authorization on.
+fn checksummed_fixture(version: &str) -> Fixture {
+    let mut fixture = auth_enabled_fixture();
+    fixture.apply(set_version(version));
+    fixture.grant(7, 60).expect("granted");
+    fixture.commit_and_reopen();
+    fixture
+}
+
+/// Commits `changes` behind the back of the state machine, and opens the result.
+fn open_changed(mut fixture: Fixture, changes: Batch, settings: StateMachineSettings) -> Result<(), String> {
+    let committed = fixture
+        .store
+        .as_mut()
+        .expect("open")
+        .commit(changes)
+        .expect("committed");
+    StateMachine::open(committed, settings)
+        .map(drop)
+        .map_err(|error| error.to_string())
+}
+
+fn without_lease() -> Batch {
+    let mut batch = Batch::new();
+    batch.delete(schema::LEASE, schema::encode_u64(7));
+    batch
+}
+
+#[test]
+fn changed_bit_in_a_user_a_lease_or_the_auth_flag_fails_the_open() {
+    for (bucket, key) in [
+        (schema::AUTH, Bytes::from_static(schema::AUTH_ENABLED)),
+        (schema::AUTH_USERS, "root".into()),
+        (schema::LEASE, schema::encode_u64(7)),
+    ] {
+        let fixture = checksummed_fixture("3.5.0");
+        let records = fixture.committed().bucket(bucket).expect("readable").expect("exists");
+        let mut record = records.get(&key).expect("readable").expect("exists").to_vec();
+        *record.last_mut().expect("not empty") ^= 1;
+        let mut batch = Batch::new();
+        batch.put(bucket, key, record.into());
+        let error = open_changed(fixture, batch, SETTINGS).expect_err(bucket);
+        assert!(error.contains("has changed on disk"), "{error}");
+    }
+}
+
+#[test]
+fn changes_by_programs_without_the_checksum_are_accepted() {
+    assert!(open_changed(checksummed_fixture("3.5.0"), without_lease(), SETTINGS).is_err());
+
+    let mut next_entry = without_lease();
+    next_entry.put(schema::META, schema::CONSISTENT_INDEX.into(), schema::encode_u64(99));
+    assert_eq!(open_changed(checksummed_fixture("3.5.0"), next_entry, SETTINGS), Ok(()));
+    assert_eq!(
+        open_changed(checksummed_fixture("3.4.0"), without_lease(), SETTINGS),
+        Ok(())
+    );
+
+    let last_resort = StateMachineSettings {
+        verifies_checksums: false,
+        ..SETTINGS
+    };
+    assert_eq!(
+        open_changed(checksummed_fixture("3.5.0"), without_lease(), last_resort),
+        Ok(())
+    );
 }
 
 /// [AU-6]: an entry written by etcd 3.4 contains the plain-text password. Every member computes the same hash from the

@@ -24,6 +24,7 @@ const SETTINGS: StateMachineSettings = StateMachineSettings {
     lease_ttl_min: 2,
     persist_lease_checkpoints: false,
     learners_max: 1,
+    verifies_checksums: true,
 };
 const TERM: u64 = 2;
 /// Size steps that are small enough for the file to grow and be truncated during a run.

@@ -31,6 +31,7 @@ const SETTINGS: StateMachineSettings = StateMachineSettings {
     lease_ttl_min: 2,
     persist_lease_checkpoints: true,
     learners_max: 1,
+    verifies_checksums: true,
 };
 /// Number of records per compaction step.
 const COMPACTION_STEP: usize = 3;

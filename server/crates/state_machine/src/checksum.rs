@@ -1,0 +1,146 @@
+//! A checksum of the stored users, roles and leases, which etcd's format lacks.
+//!
+//! Every commit stores it in [`schema::META`], in the page that has the applied position anyway:
+//!
+//! ```text
+//! index (8 bytes), term (8 bytes), sum (4 bytes), CRC-32C of these (4 bytes); all big endian
+//! ```
+//!
+//! The sum adds the CRC-32C of each record, so a change costs one hash. etcd and release 0.5.0 do not update it. From
+//! etcd 3.5 on, they change these records only together with the applied position, so the sum counts only at the position
+//! that it names.
+
+use std::collections::HashMap;
+
+use bytes::{BufMut as _, Bytes};
+use crc32c::{crc32c, crc32c_append};
+use storage::{Batch, Committed, StorageError};
+
+use crate::apply::{LogPosition, read_position};
+use crate::error::StateMachineError;
+use crate::schema;
+
+const BUCKETS: [&str; 4] = [schema::AUTH, schema::AUTH_USERS, schema::AUTH_ROLES, schema::LEASE];
+
+/// Every new or restored cluster begins in this term, so a position in it does not identify a state.
+const FIRST_TERM: u64 = 1;
+
+/// The checksum of the records as of the last batch.
+#[derive(Default)]
+pub(crate) struct StateChecksum {
+    /// The checksum of each record, by key, for each of [`BUCKETS`].
+    records: [HashMap<Box<[u8]>, u32>; BUCKETS.len()],
+    sum: u32,
+}
+
+impl StateChecksum {
+    pub(crate) fn load(committed: &Committed) -> Result<StateChecksum, StorageError> {
+        let mut checksum = StateChecksum::default();
+        for (slot, name) in BUCKETS.into_iter().enumerate() {
+            if let Some(bucket) = committed.bucket(name)? {
+                bucket.visit(|key, value| {
+                    checksum.set(slot, key, Some(value));
+                    Ok::<(), StorageError>(())
+                })?;
+            }
+        }
+        Ok(checksum)
+    }
+
+    /// Compares the records that were loaded from `committed` with the checksum that is stored there.
+    pub(crate) fn verify(&self, committed: &Committed) -> Result<(), StateMachineError> {
+        let Some(meta) = committed.bucket(schema::META)? else {
+            return Ok(());
+        };
+        let applied = read_position(committed)?;
+        match meta.get(schema::STATE_CHECKSUM)?.as_deref().and_then(decode) {
+            Some((position, sum)) if position == applied && sum != self.sum => Err(StateMachineError::Changed {
+                what: "a user, a role or a lease has changed on disk".to_owned(),
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Follows the changes of a batch that is about to be committed.
+    pub(crate) fn follow(&mut self, batch: &Batch) {
+        for (slot, name) in BUCKETS.into_iter().enumerate() {
+            for (key, value) in batch.changes(name) {
+                self.set(slot, key, value.as_deref());
+            }
+        }
+    }
+
+    /// Adds the checksum to the batch that leads to the state at `applied`.
+    pub(crate) fn store(&self, applied: LogPosition, batch: &mut Batch) {
+        if applied.term > FIRST_TERM {
+            let key = Bytes::from_static(schema::STATE_CHECKSUM);
+            batch.put(schema::META, key, encode(applied, self.sum));
+        }
+    }
+
+    fn set(&mut self, slot: usize, key: &[u8], value: Option<&[u8]>) {
+        // etcd stores a missing auth revision when it starts, without applying an entry.
+        if BUCKETS[slot] == schema::AUTH && key != schema::AUTH_ENABLED {
+            return;
+        }
+        let earlier = match value {
+            Some(value) => {
+                let checksum = crc32c_append(crc32c(key), value);
+                self.sum = self.sum.wrapping_add(checksum);
+                self.records[slot].insert(key.into(), checksum)
+            }
+            None => self.records[slot].remove(key),
+        };
+        self.sum = self.sum.wrapping_sub(earlier.unwrap_or(0));
+    }
+}
+
+/// Compares the users, roles and leases in the file with their checksum.
+///
+/// # Errors
+/// If they have changed, or the file cannot be read.
+pub fn verify_stored_state(committed: &Committed) -> Result<(), StateMachineError> {
+    StateChecksum::load(committed)?.verify(committed)
+}
+
+fn encode(position: LogPosition, sum: u32) -> Bytes {
+    let mut bytes = Vec::new();
+    bytes.put_u64(position.index);
+    bytes.put_u64(position.term);
+    bytes.put_u32(sum);
+    bytes.put_u32(crc32c(&bytes));
+    bytes.into()
+}
+
+/// `None` if the stored checksum is damaged itself, and so accuses no record.
+fn decode(stored: &[u8]) -> Option<(LogPosition, u32)> {
+    let (index, rest) = stored.split_first_chunk()?;
+    let (term, rest) = rest.split_first_chunk()?;
+    let sum = u32::from_be_bytes(*rest.first_chunk()?);
+    let position = LogPosition {
+        index: u64::from_be_bytes(*index),
+        term: u64::from_be_bytes(*term),
+    };
+    (encode(position, sum) == stored).then_some((position, sum))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Stored data must open in every later release.
+    #[test]
+    fn format_is_stable() {
+        let mut batch = Batch::new();
+        batch.put(schema::LEASE, "key".into(), "value".into());
+        let mut checksum = StateChecksum::default();
+        checksum.follow(&batch);
+        checksum.store(LogPosition { index: 300, term: 2 }, &mut batch);
+
+        let stored = batch.changes(schema::META)[0].1.as_ref().unwrap();
+        assert_eq!(
+            format!("{stored:x}"),
+            "000000000000012c0000000000000002e8008944f50878cb"
+        );
+    }
+}
