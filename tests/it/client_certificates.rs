@@ -9,11 +9,13 @@ use std::time::{Duration, SystemTime};
 
 use certificates::TrustStore;
 use holdfast_tests::assertions::assert_contains;
+use holdfast_tests::cluster::retry;
 use holdfast_tests::member::Product;
 use holdfast_tests::offline_tool;
 use prerequisites::require;
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
 use rustls::{ClientConfig, ClientConnection, HandshakeKind, StreamOwned};
+use tonic::Status;
 
 use crate::tls::{Certificates, TlsMember};
 
@@ -72,6 +74,27 @@ fn served_connection(
     stream.write_all(b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")?;
     stream.read_exact(&mut [0])?;
     Ok(stream)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl and openssl"]
+async fn certificate_of_an_idle_client_is_reported_after_a_restart() {
+    require!("curl", "openssl");
+    let (files, mut server) = start().await;
+    let record = server.member.dir().data().join("member/client-certificates");
+    retry(async || fs::metadata(&record).map_err(Status::from)).await;
+    server.member.kill_process();
+    server.member.launch();
+
+    let as_server = files.curl_tls_args("ca", Some("server"));
+    retry(async || {
+        let metrics = server.request_with_retry(&as_server, "/metrics").await;
+        let is_known = metrics
+            .text()
+            .contains(r#"holdfast_client_certificate_not_after_seconds{name="app"}"#);
+        is_known.then_some(()).ok_or_else(|| Status::unknown("app is unknown"))
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

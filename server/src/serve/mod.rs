@@ -37,8 +37,8 @@ use crate::startup::start_error::StartError;
 use crate::sys::console;
 use crate::sys::service_notify::ServiceNotify;
 use crate::tasks::{
-    alarm_disarm, auto_compaction, change_times, cluster_version, corruption, last_reclaim, lease_expiry, load_samples,
-    publish, quota_guard, scrub, traffic_samples,
+    alarm_disarm, auto_compaction, change_times, cluster_version, corruption, known_clients, last_reclaim,
+    lease_expiry, load_samples, publish, quota_guard, scrub, traffic_samples,
 };
 use crate::telemetry::logging::{self, format_size};
 use crate::telemetry::metrics::Metrics;
@@ -446,7 +446,8 @@ async fn run_background_tasks(
         () = change_times::run(member.clone()) => unreachable!("it never ends"),
         () = last_reclaim::run(member, &config.data_dir) => unreachable!("it never ends"),
         () = load_samples::run(member) => unreachable!("it never ends"),
-        () = traffic_samples::run(member, &config.data_dir) => unreachable!("it never ends"),
+        () = traffic_samples::run(member) => unreachable!("it never ends"),
+        () = known_clients::run(member, &config.data_dir) => unreachable!("it never ends"),
         () = alarm_disarm => unreachable!("it never ends"),
         () = compaction => unreachable!("compaction never ends"),
         () = lease_expiry::run(member.clone()) => unreachable!("expiring leases never ends"),

@@ -5,6 +5,7 @@ pub(crate) mod auto_compaction;
 pub(crate) mod change_times;
 pub(crate) mod cluster_version;
 pub(crate) mod corruption;
+pub(crate) mod known_clients;
 pub(crate) mod last_reclaim;
 pub(crate) mod lease_expiry;
 pub(crate) mod load_samples;

@@ -8,6 +8,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
+
 use crate::sys::clock;
 
 /// Bounds the memory and the number of metrics. Beyond it, the certificates that expire last are dropped.
@@ -38,6 +40,17 @@ struct Seen {
     issuer: String,
     /// For that CA, and for others with an open connection. Each open connection holds a clone.
     connections: BTreeMap<String, Arc<()>>,
+}
+
+/// What a restart keeps of a client. The time in which the member is down does not count as idle.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct StoredCertificate {
+    name: String,
+    address: Option<IpAddr>,
+    issuer: String,
+    not_before: i64,
+    not_after: i64,
+    idle_hours: u16,
 }
 
 fn is_open(connections: &Arc<()>) -> bool {
@@ -96,6 +109,38 @@ impl ClientCertificates {
             *entry = found.min(*entry);
         }
         earliest
+    }
+
+    /// The last certificate of each client, in a stable order.
+    pub(crate) fn to_stored(&self, now: Instant) -> Vec<StoredCertificate> {
+        let clients = self.current(now);
+        let mut stored = Vec::from_iter(clients.iter().map(|((name, address), seen)| StoredCertificate {
+            name: name.clone(),
+            address: *address,
+            issuer: seen.issuer.clone(),
+            not_before: seen.validity.not_before,
+            not_after: seen.validity.not_after,
+            idle_hours: (now.saturating_duration_since(seen.at).as_secs() / 3600) as u16,
+        }));
+        stored.sort_unstable();
+        stored
+    }
+
+    /// Adds the [`ClientCertificates::to_stored`] of an earlier process, except the clients that have connected since.
+    pub(crate) fn resume(&self, stored: &[StoredCertificate], now: Instant) {
+        let mut clients = self.current(now);
+        for client in stored.iter().take(CLIENTS_MAX.saturating_sub(clients.len())) {
+            let idle = Duration::from_hours(client.idle_hours.into());
+            clients.entry((client.name.clone(), client.address)).or_insert(Seen {
+                validity: Validity {
+                    not_after: client.not_after,
+                    not_before: client.not_before,
+                },
+                at: now.checked_sub(idle).unwrap_or(now),
+                issuer: client.issuer.clone(),
+                connections: BTreeMap::from([(client.issuer.clone(), Arc::default())]),
+            });
+        }
     }
 
     fn current(&self, now: Instant) -> MutexGuard<'_, HashMap<Client, Seen>> {
@@ -170,6 +215,25 @@ mod tests {
         assert_eq!(issuers(), [("new".to_owned(), false), ("old".to_owned(), true)]);
         drop(old);
         assert_eq!(issuers(), [("new".to_owned(), false)]);
+    }
+
+    #[test]
+    fn restart_keeps_an_idle_client_for_the_rest_of_its_retention() {
+        let (before, after) = (ClientCertificates::default(), ClientCertificates::default());
+        record(&before, "idle", 1, 10);
+        record(&before, "renewed", 1, 10);
+        let stored = before.to_stored(clock::monotonic() + Duration::from_hours(20));
+
+        let _open = record(&after, "renewed", 1, 30);
+        let started = clock::monotonic();
+        after.resume(&stored, started);
+        let expiries = |hours| {
+            let earliest = after.earliest(started + Duration::from_hours(hours));
+            Vec::from_iter(earliest.into_values().map(|(validity, _)| validity.not_after))
+        };
+        assert_eq!(after.issuers(started).len(), 2);
+        assert_eq!(expiries(4), [10, 30]);
+        assert_eq!(expiries(5), [30]);
     }
 
     #[test]

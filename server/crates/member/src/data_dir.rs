@@ -5,7 +5,7 @@
 //! DATA/member/snap/<term>-<index>.snap    raft snapshots
 //! DATA/member/snap/<index>.snap.db        a database received from a leader
 //! DATA/member/index-checkpoint            a cache of the key index
-//! DATA/member/changed-records             that the next start must verify all records
+//! DATA/member/client-certificates         the certificates with which clients have connected
 //! DATA/member/damaged                     why the member must not start
 //! DATA/member/diverged                    why the member must not serve
 //! DATA/member/last-reclaim                when space was last reclaimed
