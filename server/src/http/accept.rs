@@ -255,10 +255,9 @@ impl HandshakeContext {
             return;
         };
         let metrics = provider.metrics();
-        if metrics.served_users.has_address(from.ip()) {
-            let duration = clock::monotonic() - started;
-            metrics.requests.outcomes.count_failed_handshake(duration);
-        }
+        let is_of_user = || metrics.served_users.has_address(from.ip());
+        let duration = clock::monotonic() - started;
+        metrics.requests.outcomes.count_failed_handshake(duration, is_of_user);
     }
 
     /// The worker threads for a connection that starts with these bytes, if there are any.

@@ -33,8 +33,8 @@ pub(crate) struct RequestOutcomes {
 impl RequestOutcomes {
     /// A handshake that hangs until it fails stands for the request that it has prevented. Probes of a port and rejected
     /// certificates end at once.
-    pub(crate) fn count_failed_handshake(&self, duration: Duration) {
-        if duration > SLOW {
+    pub(crate) fn count_failed_handshake(&self, duration: Duration, is_of_user: impl FnOnce() -> bool) {
+        if duration > SLOW && is_of_user() {
             self.all.inc();
             self.failed.inc();
         }
