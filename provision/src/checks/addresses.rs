@@ -23,7 +23,7 @@ pub(crate) enum NameOwner {
 
 /// Resolves the host names that members connect to: the peers' names, and the names that this host advertises.
 pub(crate) fn resolve_names(spec: &Spec, peers: &[HttpUrl]) -> Vec<ResolvedName> {
-    let by_address = spec.listen.advertises_address();
+    let by_address = spec.advertises_address();
     let to_clients = if by_address {
         &[]
     } else {

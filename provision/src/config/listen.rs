@@ -31,15 +31,6 @@ pub(crate) enum AdvertisedUrl {
     Fixed(HttpUrl),
 }
 
-impl Listen {
-    /// Whether the server advertises the host's current address to clients, in place of a name that they may be unable to
-    /// resolve. With TLS it advertises the name, for which the certificate is valid.
-    pub(crate) fn advertises_address(&self) -> bool {
-        let is_plain_name = |url: &AdvertisedUrl| matches!(url, AdvertisedUrl::HostName { secure: false, .. });
-        self.advertise_client.iter().any(is_plain_name)
-    }
-}
-
 pub(super) fn check_listen(raw: &RawListen, secure: bool, validator: &mut Validator<'_>) -> Listen {
     let mut listen = |key, given: Option<&Spanned<Vec<HttpUrl>>>, port, secure| {
         let default = HttpUrl::on_loopback(port).with_tls(secure);

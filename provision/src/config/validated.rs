@@ -81,6 +81,16 @@ pub(crate) struct Spec {
 }
 
 impl Spec {
+    /// Whether the server advertises the host's current address to clients, in place of a name that they may be unable to
+    /// resolve. The operator's own certificate may be valid only for the name.
+    pub(crate) fn advertises_address(&self) -> bool {
+        let is_replaced = |url: &AdvertisedUrl| match url {
+            AdvertisedUrl::HostName { secure, .. } => !secure || self.tls.mode == TlsMode::ClusterCa,
+            AdvertisedUrl::Fixed(_) => false,
+        };
+        self.listen.advertise_client.iter().any(is_replaced)
+    }
+
     /// The defaults of a profile.
     pub(crate) fn defaults(profile: Profile) -> Spec {
         super::parse("", Some(profile)).expect("the defaults are valid")

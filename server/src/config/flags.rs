@@ -60,7 +60,7 @@ flags! {
         ADVERTISE_CLIENT_URLS: List = "advertise-client-urls" "URL,…" "http://localhost:2379",
             "URLs to advertise to clients; required with --listen-client-urls";
         ADVERTISE_ADDRESS_FOR: Text = "advertise-address-for" "NAME" "",
-            "in advertised http client URLs, replace this host name by the host's current address";
+            "advertise the host's address for this name in http URLs; https://NAME adds https";
         ENABLE_GRPC_GATEWAY: Boolean = "enable-grpc-gateway" "BOOL" "true",
             "serve the JSON gateway under /v3/";
         LISTEN_PEER_URLS: List = "listen-peer-urls" "URL,…" "http://localhost:2380",

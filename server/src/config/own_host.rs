@@ -39,13 +39,18 @@ impl Config {
         is_replaced
     }
 
-    /// The client URLs to publish while the host has this address. URLs with TLS keep their name, because the
-    /// certificate is for that name.
+    /// The client URLs to publish while the host has this address. URLs with TLS keep their name unless the flag has their
+    /// scheme, because the certificate may be valid only for that name.
     pub fn client_urls_at(&self, address: Option<IpAddr>) -> Vec<String> {
-        let prefix = format!("http://{}:", self.advertise_address_for);
+        let (name, schemes) = match self.advertise_address_for.strip_prefix("https://") {
+            Some(name) => (name, &["http", "https"][..]),
+            None => (self.advertise_address_for.as_str(), &["http"][..]),
+        };
+        let host = format!("://{name}:");
         let with_address = |url: &ClientUrl| {
-            let port = url.as_str().strip_prefix(&prefix)?.parse().ok()?;
-            Some(format!("http://{}", std::net::SocketAddr::new(address?, port)))
+            let (scheme, port) = url.as_str().split_once(&host)?;
+            let address = std::net::SocketAddr::new(address?, port.parse().ok()?);
+            schemes.contains(&scheme).then(|| format!("{scheme}://{address}"))
         };
         self.advertise_client_urls
             .iter()

@@ -875,6 +875,20 @@ fn default_advertise_urls_use_host_address() {
 }
 
 #[test]
+fn address_replaces_the_name_in_https_urls_only_on_request() {
+    for (flag, secure) in [("own", "https://own:2379"), ("https://own", "https://10.0.0.1:2379")] {
+        let config = with_flags(&[
+            "--advertise-client-urls=http://own:2378,https://other:2379,https://own:2379",
+            &format!("--advertise-address-for={flag}"),
+        ]);
+        assert_eq!(
+            config.client_urls_at(Some([10, 0, 0, 1].into())),
+            ["http://10.0.0.1:2378", "https://other:2379", secure]
+        );
+    }
+}
+
+#[test]
 fn last_repeated_flag_wins() {
     let config = with_flags(&["--max-txn-ops=1", "--max-txn-ops=2"]);
     assert_eq!(config.max_txn_ops, 2);

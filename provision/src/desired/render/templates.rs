@@ -227,7 +227,7 @@ fn render_server_unit(spec: &Spec, start: ServerStart) -> Result<String, RenderE
         memory_low: spec.resources.memory_low.map(|size| size.bytes()),
         data_disk: spec.data_disk.is_some(),
         renews_certificates: spec.tls.is_renewed(),
-        advertises_address: spec.listen.advertises_address(),
+        advertises_address: spec.advertises_address(),
     };
     render_template("holdfast.service", &template)
 }
@@ -281,8 +281,16 @@ fn host_named(spec: &Spec) -> Vec<HostNamedVariable> {
             join_advertised_urls(&listen.advertise_client, |text| text),
         );
     }
-    if listen.advertises_address() {
-        add("ETCD_ADVERTISE_ADDRESS_FOR", HostNamedText::default().host_name());
+    if spec.advertises_address() {
+        let scheme = if spec.tls.mode == TlsMode::ClusterCa {
+            "https://"
+        } else {
+            ""
+        };
+        add(
+            "ETCD_ADVERTISE_ADDRESS_FOR",
+            HostNamedText::default().text(scheme).host_name(),
+        );
     }
     if fixed(&listen.advertise_peer).is_none() {
         add(
