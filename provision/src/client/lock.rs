@@ -22,9 +22,6 @@ use crate::config::Spec;
 
 /// The lock's key, with a prefix that clients are unlikely to use.
 pub(crate) const LOCK_KEY: &str = "/provision/lock/maintenance";
-/// The file with the boot ID, which identifies a host until its next boot. Unlike the machine ID, the boot ID is not
-/// confidential.
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// How long the lock outlives a dead holder.
 const TTL: Duration = Duration::from_secs(60);
 /// How long the lock waits for a rebooting host. The firmware of a large server needs up to ten minutes.
@@ -157,7 +154,7 @@ impl LockHolder {
             op: op.to_owned(),
             since: timespec::format_utc(clock::unix_seconds()),
             host,
-            boot: std::fs::read_to_string(BOOT_ID).unwrap_or_default(),
+            boot: std::fs::read_to_string(crate::paths::BOOT_ID).unwrap_or_default(),
             process: std::process::id(),
         }
     }

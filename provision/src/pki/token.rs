@@ -14,6 +14,7 @@ use super::authority::random_bytes;
 use super::{CertDir, PkiError, cert_dir};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::is_certificate_name;
+use crate::host::clock::boot_time::BootTime;
 use crate::host::clock::doubt::{ClockReading, TIME_ZONE_ERROR};
 use crate::host::records::state_file;
 
@@ -69,6 +70,9 @@ pub(crate) struct StoredToken {
     keys: BTreeSet<String>,
     /// The expiry time, in Unix seconds.
     pub(crate) ends: u64,
+    /// The same time by the uptime, if this host has created the token. A clock that is set back does not move it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ends_by_uptime: Option<BootTime>,
     failures: u32,
     /// Present if the token comes from a seed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -189,6 +193,7 @@ impl TokenSecret {
             hosts: BTreeSet::new(),
             keys: BTreeSet::new(),
             ends: policy.expires_at,
+            ends_by_uptime: None,
             failures: 0,
             seed,
         }
@@ -247,10 +252,16 @@ impl TokenStore {
         Ok(changed)
     }
 
-    /// Reads the stored tokens.
+    /// Reads the stored tokens, without those that have expired by the uptime.
     pub(crate) fn read(dir: &CertDir) -> Result<TokenStore, PkiError> {
-        let path = dir.authority_path("tokens.json");
-        Ok(state_file::read(&path)?.unwrap_or_default())
+        let mut store = TokenStore::read_all(dir)?;
+        let has_ended = |token: &StoredToken| token.ends_by_uptime.as_ref().is_some_and(BootTime::has_passed);
+        store.tokens.retain(|token| !has_ended(token));
+        Ok(store)
+    }
+
+    fn read_all(dir: &CertDir) -> Result<TokenStore, PkiError> {
+        Ok(state_file::read(&dir.authority_path("tokens.json"))?.unwrap_or_default())
     }
 
     /// Deletes the expired tokens, so that a clock that is set back cannot revive them.
@@ -263,7 +274,11 @@ impl TokenStore {
         is_synchronised: impl FnOnce() -> bool,
     ) -> Result<(), PkiError> {
         // Most hosts have no expired token, and many have no directory for tokens.
-        if TokenStore::read(dir)?.tokens.iter().all(|token| clock.now < token.ends) {
+        if TokenStore::read_all(dir)?
+            .tokens
+            .iter()
+            .all(|token| clock.now < token.ends)
+        {
             return Ok(());
         }
 
@@ -302,7 +317,10 @@ impl TokenStore {
             ));
         }
         let token = TokenSecret::generate()?;
-        self.tokens.push(token.record(policy, None));
+        self.tokens.push(StoredToken {
+            ends_by_uptime: BootTime::in_seconds(policy.expires_at.saturating_sub(now)),
+            ..token.record(policy, None)
+        });
         let TokenSecret { id, secret } = token;
         Ok(Token { pin, id, secret })
     }
@@ -507,6 +525,30 @@ mod tests {
             Err(TokenRejection::Unknown)
         );
         assert_eq!(redeem(&mut tokens, &token, "n2", "x", 99), Ok(()));
+    }
+
+    #[test]
+    fn token_ends_after_its_lifetime_whatever_the_clock_shows() {
+        let temporary = tempfile::tempdir().expect("temporary directory");
+        let dir = CertDir::new(&temporary.path().join("pki"), crate::pki::FileOwner::current_user());
+        dir.create(false).expect("directory");
+        let create = |store: &mut TokenStore, expires_at| {
+            let policy = TokenPolicy {
+                allowed: vec!["*".to_owned()],
+                hosts_max: 1,
+                expires_at,
+            };
+            store.create(PIN.to_owned(), policy, 99).expect("created")
+        };
+        let (short, long) =
+            TokenStore::update(&dir, |store| (create(store, 100), create(store, 9999))).expect("written");
+
+        let redeem_at_99 = |token| redeem(&mut TokenStore::read(&dir).expect("read"), token, "n2", "x", 99);
+        let rejection = crate::clock::wait_for(std::time::Duration::from_secs(60), || redeem_at_99(&short).err());
+        assert_eq!(
+            (rejection, redeem_at_99(&long)),
+            (Some(TokenRejection::Unknown), Ok(()))
+        );
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Every path that we own or read on a target machine.
 
+/// The file with the boot ID, which identifies a host until its next boot. Unlike the machine ID, it is not confidential.
+pub const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// The configuration that everything else is derived from.
 pub const CONFIG_FILE: &str = "/etc/holdfast/provision.toml";
 /// Configuration files that override [`CONFIG_FILE`], in the order of their names.

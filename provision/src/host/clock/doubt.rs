@@ -4,11 +4,10 @@
 //! been corrected. So nothing depends on the answer: what a job does in doubt must be right for both times.
 
 use std::path::Path;
-use std::time::Duration;
 
-use nix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
+use super::boot_time::uptime;
 use super::sync::{ClockSync, clock_sync};
 use crate::host::records::state_file;
 
@@ -106,11 +105,6 @@ impl ClockRecord {
             in_doubt_for: Some(in_doubt_for),
         }
     }
-}
-
-/// No change of the date affects it.
-fn uptime() -> u64 {
-    clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| Duration::from(time).as_secs())
 }
 
 #[cfg(test)]

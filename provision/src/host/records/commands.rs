@@ -342,7 +342,7 @@ fn shorten(error: &str) -> String {
 
 /// Unlike a PID, this is never reused. `None` once the process has ended.
 fn process_identity(pid: u32) -> Option<String> {
-    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let boot = std::fs::read_to_string(crate::paths::BOOT_ID).unwrap_or_default();
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let fields = Vec::from_iter(stat.rsplit_once(')')?.1.split_whitespace());
     let (state, start_ticks) = (fields.first()?, fields.get(19)?);
