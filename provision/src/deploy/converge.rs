@@ -58,6 +58,7 @@ impl Run {
             skipped: context.options.skip.clone(),
             absent: context.absent.clone(),
             known_cluster: context.secrets.cluster_id()?,
+            is_job: !context.options.keeps_credentials,
             saved_ca: saved.map(|ca| CaIdentity {
                 fingerprint: ca.fingerprint(),
                 created: ca.created(),

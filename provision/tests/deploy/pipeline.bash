@@ -47,7 +47,9 @@ jobs_create_both_environments_without_keys() {
     commit true
 
     for cluster in staging production; do
-        job 0 "This machine got no keys" merge "$cluster" "cp /root/holdfast_*.deb holdfast.deb"
+        job 8 "cannot tell a new cluster" merge "$cluster" "cp /root/holdfast_*.deb holdfast.deb"
+        job 0 "This machine got no keys" merge "$cluster" "cp /root/holdfast_*.deb holdfast.deb &&
+            sed -i 's/--no-credentials/& --recreate/' ../steps"
         job 0 "In sync" nightly "$cluster"
     done
     has_quota 1024 db-{1..4}

@@ -51,6 +51,8 @@ pub(crate) struct Intent {
     pub(crate) overwrite_drift: bool,
     /// The id of the cluster that was last deployed from this file.
     pub(crate) known_cluster: Option<ClusterId>,
+    /// Whether the run is that of a CI job, which keeps no such record.
+    pub(crate) is_job: bool,
     /// The id of another cluster that the operator has confirmed as this file's.
     pub(crate) accepted_cluster: Option<ClusterId>,
     /// Whether the command has the flag for that.

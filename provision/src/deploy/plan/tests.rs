@@ -215,6 +215,25 @@ fn cluster_is_created_only_if_the_bucket_has_none_of_its_name() {
 }
 
 #[test]
+fn job_creates_a_cluster_only_with_a_bucket_or_with_consent() {
+    let needs_consent = |settings: &str, consents: Vec<Consent>| {
+        let text = format!("hosts = [{{ name = 'a', address = 'a.test' }}]\n{settings}");
+        let file = ClusterFile::parse(Path::new("c.toml"), &text).expect("valid");
+        let intent = Intent {
+            is_job: true,
+            consents,
+            ..Intent::default()
+        };
+        let losses = deployment(&cluster(&file, "", ""), &intent).expect("a plan").losses;
+        losses.iter().any(|loss| matches!(loss.consent, Consent::Recreate(_)))
+    };
+    let bucket = "backup.remote = { kind = 'google', bucket = 'b', credentials = 'instance', encrypt_to = [] }";
+    assert!(needs_consent("", Vec::new()));
+    assert!(!needs_consent("", vec![Consent::Recreate(String::new())]));
+    assert!(!needs_consent(bucket, Vec::new()));
+}
+
+#[test]
 fn restore_keeps_the_ca_of_the_newest_backup_or_needs_consent() {
     let hosts = cluster(&file("a"), "", "");
     // Whether the plan needs consent, and whether it installs the saved CA.
