@@ -33,7 +33,15 @@ pub(super) fn require_known(rebuild: &Rebuild<'_>, has_consent: bool) -> Result<
     if has_consent || !rebuild.member.has_service() {
         return Ok(());
     }
-    access_in_force(rebuild.spec).map(drop).map_err(|error| refusal(&error))
+    let wanted = access_in_force(rebuild.spec).map_err(|error| refusal(&error))?;
+
+    // Several members must start from the same data, so they would serve its users until they have a leader.
+    if wanted.is_some() && !rebuild.is_alone() {
+        let cause = "with several members in --initial-cluster, they can be removed only once the cluster serves";
+        let instead = "restore on one host without --initial-cluster, and run provision recover on the others";
+        return Err(refusal(&CommandError::failed(cause).hint(Hint::text(instead))));
+    }
+    Ok(())
 }
 
 /// Runs the data in a private server, so that the member never serves the users of the backup. Returns whether the data

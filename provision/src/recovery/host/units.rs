@@ -104,7 +104,11 @@ pub(super) fn plan_setup(rebuild: &Rebuild<'_>) -> Plan {
         && spec.cluster == Cluster::Single
         && missing.is_some_and(|missing| missing.creates_ca)
     {
-        plan.losses.push(pki::new_ca_loss(spec));
+        let mut loss = pki::new_ca_loss(spec);
+        if is_data_disk_unmounted(spec) {
+            loss.text += ". The data disk is not mounted yet; if it has a copy of the CA, the host takes that one";
+        }
+        plan.losses.push(loss);
     }
 
     if is_new_host(rebuild) || !plan.losses.is_empty() {
