@@ -120,7 +120,7 @@ fn read_record(host: &FrozenHost, spec: &Spec, name: &str, file: &Path) {
         "maintenance/defrag-runs.json" => assert_complete(file, last_runs(&host.path(paths::DEFRAG_RUNS))),
         "maintenance/file-systems.json" => assert_complete(file, state_file::read::<Vec<Location>>(file)),
         "maintenance/host-id" => assert_ne!(Author::of_host(spec, &dir).id, Author::of_host(spec, &host.0).id),
-        "maintenance/incarnations.json" => assert_complete(file, Ok::<_, ()>(recorded_incarnations(&dir))),
+        "maintenance/incarnations.json" => assert_complete(file, recorded_incarnations(&dir)),
         "maintenance/last_drill.json" => assert_complete(file, last_drill(&host.path(paths::DRILL_VERDICT))),
         "maintenance/lock" => assert_eq!(text(file), ""),
         "preflight/baseline.json" => assert!(baseline(file).expect("a baseline").sync.is_some()),

@@ -92,7 +92,9 @@ impl LocalBackups<'_> {
             BTreeSet::from_iter(metas.map(super::BackupMeta::storage_prefix))
         };
         let division = self.divide()?;
-        let recorded = BTreeSet::from_iter(recorded_incarnations(self.state));
+
+        // An unreadable record must not stop the archiver. Only an archive that has no backup is then left alone.
+        let recorded = BTreeSet::from_iter(recorded_incarnations(self.state).unwrap_or_default());
         Ok(&stores(&division.own) | &(&recorded - &stores(&division.others)))
     }
 

@@ -89,6 +89,8 @@ pub(crate) struct Access {
     /// The client port and what closes it, if certainly no other host can connect.
     pub(crate) closed_port: Option<(u16, Filter)>,
     pub(crate) blocked_clients: Vec<BlockedClient>,
+    /// Why the firewall cannot be read, if no client shows that it lets other hosts in.
+    pub(crate) firewall_error: Option<String>,
 }
 
 /// A client that could not connect again from any address that it has used.

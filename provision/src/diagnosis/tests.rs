@@ -691,6 +691,10 @@ fn any_missing_evidence_withholds_healthy() {
         (Claim::CanStart, judge(|evidence| evidence.denied = Some(Err(why())))),
         (Claim::Applications, judge(|evidence| evidence.access = Err(why()))),
         (
+            Claim::Applications,
+            judge(|evidence| evidence.access.as_mut().expect("access").firewall_error = Some(why())),
+        ),
+        (
             Claim::Backups,
             judge(|evidence| evidence.is_in_bucket = Some(Err(why()))),
         ),

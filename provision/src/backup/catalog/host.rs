@@ -9,7 +9,7 @@ use crate::client::{LogPosition, MemberAddress, MemberClient};
 use crate::config::{Cluster, Spec, StoragePrefix};
 use crate::host::maintenance::runs::write_state_file;
 use crate::host::records::state_file;
-use crate::host::remove_if_present;
+use crate::host::{HostError, remove_if_present};
 
 /// The file that lists this host's incarnations, in the maintenance state directory.
 const INCARNATIONS_FILE: &str = "incarnations.json";
@@ -29,7 +29,7 @@ pub(crate) struct HostIdentity {
     /// The incarnation of the member, running or not.
     pub(crate) incarnation: Option<u64>,
     /// The storage prefixes of the incarnations that this host has been part of earlier.
-    pub(super) recorded: Vec<StoragePrefix>,
+    pub(crate) recorded: Vec<StoragePrefix>,
     pub(crate) author: Author,
     /// `cluster.token`
     pub(super) cluster_name: String,
@@ -60,7 +60,8 @@ impl HostIdentity {
 
     /// `position` is the member's log position, or `None` if the member does not respond.
     pub(crate) fn new(spec: &Spec, position: Option<&LogPosition>, data: &Path, state: &Path) -> HostIdentity {
-        // The server's `member/incarnation` file starts with the incarnation in hexadecimal.
+        // The server's `member/incarnation` file starts with the incarnation in hexadecimal. It is unreadable if the data
+        // disk has failed, and the host's own record then identifies the store.
         let stored = std::fs::read_to_string(data.join("member/incarnation")).unwrap_or_default();
         let stored = u64::from_str_radix(stored.split(' ').next().unwrap_or_default(), 16);
         HostIdentity {
@@ -69,7 +70,9 @@ impl HostIdentity {
                 Some(position) => position.incarnation,
                 None => stored.ok().filter(|incarnation| *incarnation != 0),
             },
-            recorded: recorded_incarnations(state),
+            // Without its record, the host counts as reinstalled: it removes fewer backups, and a restore checks whose they
+            // are. `status` reports the error.
+            recorded: recorded_incarnations(state).unwrap_or_default(),
             author: Author::of_host(spec, state),
             cluster_name: spec.token.as_str().to_owned(),
             member_names: member_names(spec),
@@ -97,18 +100,14 @@ pub(crate) fn forget_incarnations(state: &Path) -> Result<(), BackupError> {
     Ok(())
 }
 
-/// The incarnations that this host has been part of. A missing or unreadable file yields an empty list, which only
-/// means that fewer backups are selected automatically.
-pub(crate) fn recorded_incarnations(state: &Path) -> Vec<StoragePrefix> {
-    state_file::read(&state.join(INCARNATIONS_FILE))
-        .ok()
-        .flatten()
-        .unwrap_or_default()
+/// The incarnations that this host has been part of.
+pub(crate) fn recorded_incarnations(state: &Path) -> Result<Vec<StoragePrefix>, HostError> {
+    Ok(state_file::read(&state.join(INCARNATIONS_FILE))?.unwrap_or_default())
 }
 
 /// Adds the storage prefix `id` to [`recorded_incarnations`]. A file that cannot be read stays as it is.
 pub(crate) fn record_incarnation(state: &Path, id: StoragePrefix) -> Result<(), BackupError> {
-    let mut ids: Vec<StoragePrefix> = state_file::read(&state.join(INCARNATIONS_FILE))?.unwrap_or_default();
+    let mut ids = recorded_incarnations(state)?;
     if ids.contains(&id) {
         return Ok(());
     }
@@ -137,6 +136,6 @@ mod tests {
 
         std::fs::remove_file(&path).expect("removed");
         record_incarnation(state.path(), id).expect("recorded");
-        assert_eq!(recorded_incarnations(state.path()), [id]);
+        assert_eq!(recorded_incarnations(state.path()).expect("readable"), [id]);
     }
 }

@@ -17,7 +17,7 @@ use crate::backup::snapshot::NameSlot;
 use crate::backup::store::StoreError;
 use crate::backup::{
     self, Author, BackupError, BackupInfo, BackupMeta, BackupOptions, CreatedBackup, LocalBackups, RemoteBackups,
-    SnapshotSource, catalog, clone_check,
+    SnapshotSource, clone_check,
 };
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock::{self, Deadline};
@@ -278,7 +278,7 @@ fn save(
     );
     let kept_at = check_for_rollback(spec, &host, dir, earlier.as_deref(), &listings, &mut client, output);
     let earlier = ahead::of_own_past(&host, &earlier.unwrap_or_default());
-    let mut incarnations = catalog::recorded_incarnations(space.state);
+    let mut incarnations = host.recorded.clone();
     // Only the host that has restored the cluster knows the predecessors by itself, and its backups may be pruned.
     incarnations.extend(earlier.iter().flat_map(|meta| &meta.predecessors));
     incarnations.extend(

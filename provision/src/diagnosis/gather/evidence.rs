@@ -120,22 +120,29 @@ fn access(spec: &Spec, client: &mut MemberClient, deployed: Option<Vec<ManagedUs
     let seen = conditions.certificates;
     let for_others = spec.listen.client.iter().filter(|url| !url.is_loopback());
     let ports = Vec::from_iter(for_others.map(HttpUrl::port));
-    let (closed_port, blocked_clients) = if ports.is_empty() {
-        (None, Vec::new())
+    let (closed_port, firewall_error, blocked_clients) = if ports.is_empty() {
+        (None, None, Vec::new())
     } else {
         let (filters, own) = (Filters::read(), own_addresses()?);
         let closed = filters.blocking_all(&ports, None).map(|filter| (ports[0], filter));
+        let needs_port = !has_only_local_applications(spec, &seen, &own);
+        let is_local = |address: IpAddr| own.contains(&address) || address.is_loopback();
+        let has_remote_client = seen
+            .iter()
+            .flat_map(|it| it.address.parse())
+            .any(|from| !is_local(from));
         (
-            closed.filter(|_| !has_only_local_applications(spec, &seen, &own)),
+            closed.filter(|_| needs_port),
+            filters.ruleset_error().filter(|_| needs_port && !has_remote_client),
             blocked_clients(conditions.served.iter().map(ServedUser::from), |address| {
-                let is_local = own.contains(&address) || address.is_loopback();
-                (!is_local).then(|| filters.blocking_all(&ports, Some(address)))?
+                (!is_local(address)).then(|| filters.blocking_all(&ports, Some(address)))?
             }),
         )
     };
     Ok(Access {
         closed_port,
         blocked_clients,
+        firewall_error,
         state: client.access()?,
         connecting: seen.into_iter().map(|certificate| certificate.name).collect(),
         configured: spec.clients.iter().map(ClientEntry::user).collect(),

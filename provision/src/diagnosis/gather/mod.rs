@@ -103,6 +103,7 @@ impl<'a> Observer<'a> {
         let (first_boot, divergence) = (host::first_boot(), checks::divergence(self.dirs.data));
         let full_mounts = host::full_mounts(spec, &mut errors);
         let last_repair = errors.keep(LastRepair::read()).flatten();
+        errors.keep(backup::catalog::recorded_incarnations(Path::new(MAINTENANCE_DIR)));
         // The command that is about to change the cluster may be the one that closes a record.
         let commands = (!matches!(scope, Scope::BeforeChange)).then(|| commands::read(&mut errors));
         let state = errors.keep(read_state()).unwrap_or_default();

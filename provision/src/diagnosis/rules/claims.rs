@@ -81,7 +81,8 @@ impl Claim {
             },
             Claim::Applications => match &evidence.access {
                 Ok(access) if !has_file_users && access.lacks_reference() => return Some(Gap::NoClientRecord),
-                access => error_of(Some(access)),
+                Ok(access) => access.firewall_error.clone(),
+                Err(error) => Some(error.clone()),
             },
             Claim::Configuration => match &observation.extended.drift {
                 Some(Err(failure)) => Some(failure.error.clone()),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use nix::net::if_::InterfaceFlags;
-use provision_base::subprocess::Subprocess;
+use provision_base::subprocess::{Subprocess, SubprocessError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -48,11 +48,12 @@ impl Filter {
     }
 }
 
-/// The filters of this host. A part that cannot be read, such as the ruleset without nft, blocks nothing.
+/// The filters of this host. A part that cannot be read is not certain to block anything.
 pub(crate) struct Filters {
     addresses: Vec<IpAddr>,
     interfaces: BTreeSet<String>,
-    ruleset: Option<Ruleset>,
+    /// `None` without nft.
+    ruleset: Result<Option<Ruleset>, ListingError>,
     address_lists: Option<String>,
 }
 
@@ -63,6 +64,14 @@ struct Ruleset {
     output: Vec<Value>,
 }
 
+#[derive(Debug, thiserror::Error)]
+enum ListingError {
+    #[error("the firewall cannot be read: {0}")]
+    Command(#[from] SubprocessError),
+    #[error("the firewall cannot be read: the output of nft is invalid: {0}")]
+    Output(#[from] serde_json::Error),
+}
+
 impl Filters {
     pub(crate) fn read() -> Filters {
         Filters {
@@ -71,6 +80,11 @@ impl Filters {
             ruleset: list_ruleset(),
             address_lists: address_lists(),
         }
+    }
+
+    /// Why the firewall cannot be read.
+    pub(crate) fn ruleset_error(&self) -> Option<String> {
+        self.ruleset.as_ref().err().map(ListingError::to_string)
     }
 
     /// What certainly keeps `client` from connecting to each of `ports`. Without a client, it must keep out all other hosts.
@@ -106,7 +120,7 @@ impl Filters {
 
         if self.address_lists.as_ref().is_some_and(is_denied) {
             Some(Filter::Unit)
-        } else if let Some(Ruleset { input, output }) = &self.ruleset
+        } else if let Ok(Some(Ruleset { input, output })) = &self.ruleset
             && (is_dropped(Hook::Input, input) || is_dropped(Hook::Output, output))
         {
             Some(Filter::Ruleset)
@@ -143,18 +157,26 @@ fn interfaces() -> BTreeSet<String> {
         .collect()
 }
 
-fn list_ruleset() -> Option<Ruleset> {
+fn list_ruleset() -> Result<Option<Ruleset>, ListingError> {
+    #[derive(Deserialize)]
+    struct Listing {
+        nftables: Vec<Value>,
+    }
+
     let list = |option| {
         let nft = Subprocess::new("nft").args([option, "list", "ruleset"]);
-        Some(nft.timeout(LISTING_TIMEOUT).run().ok()?.stdout_text())
+        nft.timeout(LISTING_TIMEOUT).run().map(|output| output.stdout_text())
     };
-    let json = list("--json")?;
-    let output = std::mem::take(json.parse::<Value>().ok()?.get_mut("nftables")?.as_array_mut()?);
-    let mut input = output.clone();
+    let json = match list("--json") {
+        Err(SubprocessError::Missing { .. }) => return Ok(None),
+        listed => listed?,
+    };
+    let listing: Listing = serde_json::from_str(&json)?;
+    let (mut input, output) = (listing.nftables.clone(), listing.nftables);
     if json.contains("\"xt\"") {
         ruleset::remove_rules_for_other_states(&mut input, &list("--handle")?);
     }
-    Some(Ruleset { input, output })
+    Ok(Some(Ruleset { input, output }))
 }
 
 /// The properties of the server's unit and of its default slices, whose lists systemd merges. Empty without systemd.
