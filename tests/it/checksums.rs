@@ -174,6 +174,24 @@ async fn changed_role_is_reported_and_fails_the_check_and_the_start() {
     // Later commits do not cover the change up.
     client.put("later", "").await.expect("written");
     member.terminate_async().await;
+    let (data, export) = (member.dir().data(), member.dir().data().with_extension("db"));
+    let exported = offline_tool::run([
+        "snapshot".into(),
+        "export".into(),
+        "--data-dir".into(),
+        data.clone(),
+        "--output".into(),
+        export.clone(),
+    ]);
+    assert_contains(&exported.success(), "has changed on disk");
+    let restored = offline_tool::run([
+        "snapshot".into(),
+        "restore".into(),
+        export,
+        "--data-dir".into(),
+        data.with_extension("restored"),
+    ]);
+    assert_contains(&restored.failure(3), "--skip-hash-check");
     assert_contains(
         &check(&member).failure(3),
         "a user, a role or a lease has changed on disk",

@@ -170,7 +170,7 @@ async fn copy_of_a_damaged_leader_does_not_outvote_the_healthy_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn member_does_not_serve_a_snapshot_with_a_changed_key() {
+async fn snapshot_with_a_changed_key_is_rejected_until_an_intact_member_leads() {
     let mut cluster = filled(3, &SMALL_LOG).await;
     let mut receiver = cluster.members.remove(2);
     receiver.terminate();
@@ -182,11 +182,14 @@ async fn member_does_not_serve_a_snapshot_with_a_changed_key() {
         member.restart().await;
     }
     flush(&cluster.members).await;
-    flip(&cluster.leader().await.dir().database(), "key-042", Bit::InText);
+    let damaged = cluster.leader_index().await;
+    flip(&cluster.members[damaged].dir().database(), "key-042", Bit::InText);
 
     receiver.launch();
-    assert_eq!(receiver.wait_for_exit(60).code(), Some(3));
-    assert_contains(&receiver.log(), "has changed on disk");
+    receiver.wait_for_log_line("the sender's data is unusable", 0).await;
+    cluster.make_leader(1 - damaged).await;
+    receiver.wait_for_log_line("applied snapshot", 0).await;
+    retry(async || receiver.client().range(holdfast_tests::requests::get("key-042")).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

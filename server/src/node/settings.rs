@@ -34,6 +34,7 @@ pub(super) fn transport_settings(
         local_address: config.peer_local_address,
         dial_timeout: dial_timeout(config),
         snapshot_timeout: SNAPSHOT_TIMEOUT,
+        verifies_checksums: config.corruption_checks.scrub.is_some(),
         snapshot_dir: data_paths(config).snap,
         disk: disk.clone(),
         metrics: metrics.clone(),

@@ -362,6 +362,14 @@ async fn store_database(
         }
     }
     receiving = write_chunk(receiving, chunk.freeze()).await?;
+    if settings.verifies_checksums {
+        let verified = tokio::task::spawn_blocking(move || receiving.verify().map(|()| receiving)).await?;
+        receiving = verified.map_err(|error| {
+            let damage = error.to_string();
+            format!("the sender's data is unusable: {}", storage::without_advice(&damage))
+        })?;
+    }
+
     let metrics = settings.metrics.clone();
     blocking(move || {
         let started = clock::monotonic();

@@ -68,6 +68,8 @@ pub(crate) struct TransportSettings {
     pub snapshot_timeout: Duration,
     /// The directory for received databases.
     pub snapshot_dir: PathBuf,
+    /// Whether a received snapshot must match its checksums.
+    pub verifies_checksums: bool,
     /// The disk that holds `snapshot_dir`.
     pub disk: Arc<dyn Disk>,
     /// The metrics to update.

@@ -101,6 +101,7 @@ impl TestPeer {
             dial_timeout: Duration::from_secs(2),
             local_address: None,
             snapshot_timeout,
+            verifies_checksums: true,
             snapshot_dir: dir.path().to_owned(),
             disk,
             metrics: Arc::new(Metrics::new()),

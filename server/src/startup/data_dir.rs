@@ -163,7 +163,7 @@ fn reopen(
     querier: &dyn ClusterQuerier,
 ) -> Result<OpenedDataDir, StartError> {
     let reopened = member::reopen(disk, paths, settings(config), ETCD_VERSION, log_notice)?;
-    log_damaged_records(&reopened.verify_index()?);
+    log_damaged_records(&reopened.verify_loaded()?);
     let found = reopened.initial();
     v2_keys::check(config, disk, &reopened, querier)?;
     let RecoveredDataDir {

@@ -66,8 +66,9 @@ impl NodeFailure {
         match self {
             NodeFailure::Outvoted(damage) => Some(damage.clone()),
             NodeFailure::State(StateMachineError::Mvcc(
-                error
-                @ (MvccError::ChangedKey { .. } | MvccError::MissingRecord { .. } | MvccError::Quarantined { .. }),
+                error @ (MvccError::ChangedKey { .. }
+                | MvccError::MissingRecord { .. }
+                | MvccError::ChangedRecord { .. }),
             )) => Some(without_advice(&error.to_string()).to_owned()),
             _ => None,
         }

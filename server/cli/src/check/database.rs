@@ -131,6 +131,7 @@ pub(crate) fn check_contents(
     // 4. Checksums. They come last, because the other checks say more about the damage that they find.
     let checksums = view.verify_all_checksums().map_err(|error| damaged(error.into()))?;
     require_matching(&checksums, committed, path)?;
+    state_machine::verify_stored_state(committed).map_err(damaged)?;
     let summary = DatabaseSummary {
         pages,
         page_size: committed.meta().page_size,

@@ -113,7 +113,7 @@ fn apply_log(
     };
 
     // With changed records, the position still says how many writes another source lacks.
-    let checksums = replay.apply_loop.machine().view().verify_all_checksums()?;
+    let damage = find_damage(&replay.apply_loop.machine().view())?;
 
     // Only the log has the IDs.
     let (own_id, cluster_id) = owner.unzip();
@@ -150,9 +150,18 @@ fn apply_log(
         "committed_revision": committed_revision,
         "is_voter": is_voter,
         "other_voters": other_voters,
-        "damage": checksums.problem(),
+        "damage": damage,
     });
     Ok((replay, format!("{summary}\n")))
+}
+
+/// Describes what differs from its checksum.
+fn find_damage(view: &mvcc::View) -> Result<Option<String>, CommandError> {
+    match state_machine::verify_stored_state(view.committed()) {
+        Err(state_machine::StateMachineError::Changed { what }) => return Ok(Some(what)),
+        verified => verified?,
+    }
+    Ok(view.verify_all_checksums()?.problem())
 }
 
 fn reopen(disk: &Arc<dyn Disk>, paths: &DataDirPaths) -> Result<RecoveredDataDir, DataDirError> {

@@ -14,14 +14,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use holdfast_server::config::identity::NodeIdentity;
+use holdfast_server::console::print_error;
 use holdfast_server::for_tools::bootstrap_entries;
 use member::{DataDirPaths, create_dir_durably};
 use mvcc::Revision;
-use state_machine::{NewCluster, StateMachine};
+use state_machine::{NewCluster, StateMachine, verify_for_start};
 use storage::disk::{Disk, OpenMode, parent_dir};
 use storage::raft_snapshot::RaftSnapshot;
 use storage::wal::{self, HardState, Index, NodeId, Record, Term};
-use storage::{Committed, StorageError, Store, open_read_only};
+use storage::{Committed, StorageError, Store, open_read_only, without_advice};
 
 use super::file::{ADVICE, SnapshotFile, with_suffix};
 use crate::{CommandError, READ_ONLY_SETTINGS};
@@ -261,6 +262,14 @@ impl Backup {
             let path = path.display();
             CommandError::data(format!("{path} is damaged: {error}"))
         })?;
+        if let Err(error) = verify_for_start(&committed) {
+            let damage = format!("{} is damaged: {}", path.display(), without_advice(&error.to_string()));
+            if hash_check == HashCheck::Required {
+                let advice = "use another backup; if there is none, add --skip-hash-check to restore it as it is";
+                return Err(CommandError::data(damage).with_advice(advice));
+            }
+            print_error(&format!("warning: {damage}"));
+        }
         let revision = machine.view().revision();
         Ok(Backup { committed, revision })
     }

@@ -626,7 +626,6 @@ impl<W> ApplyLoop<W> {
 
         // The members in a database that etcd has written may be wrong, so the raft snapshot decides about them.
         self.machine = StateMachine::open(committed, self.settings)?;
-        self.machine.verify_index()?;
         self.machine.start_at(LogPosition {
             index: mark.index.0,
             term: mark.term.0,

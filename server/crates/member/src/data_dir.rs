@@ -258,12 +258,12 @@ pub struct RecoveredDataDir {
 }
 
 impl RecoveredDataDir {
-    /// See [`StateMachine::verify_index`].
+    /// See [`StateMachine::verify_loaded`].
     ///
     /// # Errors
-    /// If the key index is wrong, or the database cannot be read.
-    pub fn verify_index(&self) -> Result<ChecksumReport, DataDirError> {
-        self.machine.verify_index().map_err(|source| DataDirError::Database {
+    /// If the member must not serve this state, or the database cannot be read.
+    pub fn verify_loaded(&self) -> Result<ChecksumReport, DataDirError> {
+        self.machine.verify_loaded().map_err(|source| DataDirError::Database {
             path: self.store.path().to_owned(),
             source,
         })

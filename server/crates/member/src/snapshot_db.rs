@@ -3,7 +3,7 @@
 //!
 //! The received database takes effect in three steps. Each step also describes the state after a crash:
 //!
-//! 1. it is received as `tmp…`, synced and renamed: an orphan, removed once the member has passed its index;
+//! 1. it is received as `tmp…`, verified, synced and renamed: an orphan, removed once the member has passed its index;
 //! 2. a raft snapshot with its index is saved, then marked in the log: from here on the log starts after entries that
 //!    the member's own database may lack;
 //! 3. it is renamed over the member's own database. If this is missing, [`crate::reopen`] does it at the next start.
@@ -11,7 +11,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use state_machine::read_position;
+use state_machine::{StateMachineError, read_position, verify_for_start};
 use storage::disk::{Disk, File, LockKind, OpenMode, parent_dir};
 use storage::wal::Index;
 use storage::{StorageError, open_read_only};
@@ -85,6 +85,15 @@ impl IncomingSnapshot {
     /// If the disk fails.
     pub fn sync(&self) -> Result<(), StorageError> {
         self.file.sync().map_err(StorageError::io("sync", &self.temp_path))
+    }
+
+    /// Verifies the checksums, so that a leader's damaged database does not replace an intact one.
+    ///
+    /// # Errors
+    /// If no member could start from the received data, or the disk fails.
+    pub fn verify(&self) -> Result<(), StateMachineError> {
+        let (committed, _lock) = open_read_only(&*self.disk, &self.temp_path)?;
+        verify_for_start(&committed)
     }
 
     /// Renames the synced file to the database name for the snapshot at `index`, and returns the file's size. Consensus

@@ -36,7 +36,7 @@ mod write_txn;
 
 pub use bump::{bump_revision, last_record_revision};
 pub use checkpoint::{Checkpoint, IndexSnapshot, is_checkpoint_stale};
-pub use checksums::{CHECKSUM_BUCKET, ChecksumReport, Damage, DamageKind, repair_records};
+pub use checksums::{CHECKSUM_BUCKET, ChecksumReport, Damage, DamageKind, find_index_damage, repair_records};
 pub use compaction::{CompactionState, CompactionStep, ScanResult};
 pub use error::{MvccError, ReadError, RevisionError};
 pub use hash::KeyHash;

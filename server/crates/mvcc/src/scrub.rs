@@ -97,7 +97,7 @@ impl View {
     }
 
     /// Checks that a record at `position` may directly follow one at `previous`.
-    fn check_sequence(&self, previous: ChangePosition, position: ChangePosition) -> Result<(), MvccError> {
+    pub(crate) fn check_sequence(&self, previous: ChangePosition, position: ChangePosition) -> Result<(), MvccError> {
         if position <= previous {
             return Err(MvccError::InvalidEntry {
                 bucket: KEY_BUCKET,

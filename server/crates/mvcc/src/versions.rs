@@ -46,12 +46,11 @@ impl View {
                 .filter(move |position| *position >= from);
             return Ok(Box::new(self.events_at(positions)));
         }
-        let records = self.state.records_from(from)?;
+        let records = self.verified_records(from)?;
         let events = records.map(|record| {
             let (at, record) = record?;
             Event::from_record(at, record.share()).map(|event| (at, event))
         });
-        let mut verifier = self.state.verifier();
         Ok(Box::new(events.filter_map(move |event| {
             let (at, event) = match event {
                 Ok(found) => found,
@@ -61,8 +60,7 @@ impl View {
             // Skip the record without a key that a revision bump leaves.
             let is_in_range = !key.is_empty() && keys.contains(key);
             let change = KeyChange::new(at.position, at.tombstone);
-            (is_in_range && self.survives_compaction(change, key))
-                .then(|| verifier.verify(at.position, event.pair.record()).map(|()| event))
+            (is_in_range && self.survives_compaction(change, key)).then_some(Ok(event))
         })))
     }
 }

@@ -10,7 +10,7 @@ use crate::key_index::FoundChanges;
 use crate::range::{KeyRange, RangeQuery, RangeResult, RecordList};
 use crate::record::{KeyValue, LeaseId};
 use crate::revision::{ChangePosition, RecordKey, Revision};
-use crate::state::StoreState;
+use crate::state::{RecordRef, StoreState};
 use crate::write_txn::Event;
 
 /// Stepping over this many records costs about as much as a lookup from the root of the file.
@@ -114,11 +114,28 @@ impl View {
         &self,
         from: ChangePosition,
     ) -> Result<impl Iterator<Item = Result<Event, MvccError>> + '_, MvccError> {
-        let (records, mut verifier) = (self.state.records_from(from)?, self.state.verifier());
-        Ok(records.map(move |record| {
-            let (key, record) = record?;
-            verifier.verify(key.position, record.bytes())?;
-            Event::from_record(key, record.share())
+        let records = self.verified_records(from)?;
+        Ok(records.map(|record| record.and_then(|(at, record)| Event::from_record(at, record.share()))))
+    }
+
+    /// The records from `from` on. A scan must not pass a changed or missing one, whose key may have been the one it wants.
+    pub(crate) fn verified_records(
+        &self,
+        from: ChangePosition,
+    ) -> Result<impl Iterator<Item = Result<(RecordKey, RecordRef<'_>), MvccError>>, MvccError> {
+        let mut verifier = self.state.verifier();
+        let mut previous = match from.sub.checked_sub(1) {
+            Some(sub) => ChangePosition { sub, ..from },
+            None => ChangePosition::first(Revision(from.revision.0 - 1)),
+        };
+        Ok(self.state.records_from(from)?.map(move |record| {
+            let (at, record) = record?;
+            let sequence = self.check_sequence(std::mem::replace(&mut previous, at.position), at.position);
+            if let (Err(MvccError::MissingRecord { position }), false) = (sequence, self.state.ignores_checksums) {
+                return Err(MvccError::ChangedRecord { position });
+            }
+            verifier.verify(at.position, record.bytes())?;
+            Ok((at, record))
         }))
     }
 

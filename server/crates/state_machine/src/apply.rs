@@ -5,7 +5,7 @@ mod invariants;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mvcc::{Checkpoint, ChecksumReport, DamageKind, KeyRange, LeaseId, Revision, RevisionEvents, Store, View};
+use mvcc::{Checkpoint, ChecksumReport, KeyRange, LeaseId, Revision, RevisionEvents, Store, View};
 use prost::Message;
 use proto::holdfastpb::QuotaRecord;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use storage::{Batch, Committed};
 
 use crate::alarm::{AlarmKind, Alarms};
 use crate::auth::{Auth, AuthChange, MEMBER_AUTH_REVISION};
-use crate::checksum::StateChecksum;
+use crate::checksum::{StateChecksum, verify_stored_state};
 use crate::command::{AlarmRequest, AuthRequest, Command, Identity, Operation, Request, RequestId, Txn};
 use crate::error::{ApplyError, RequestError, StateMachineError};
 use crate::kv::KvWriter;
@@ -160,9 +160,9 @@ impl StateMachine {
         checkpoint: Option<Checkpoint>,
         settings: StateMachineSettings,
     ) -> Result<StateMachine, StateMachineError> {
-        let checksum = StateChecksum::load(&committed)?;
+        let mut checksum = StateChecksum::load(&committed)?;
         if settings.verifies_checksums {
-            checksum.verify(&committed)?;
+            checksum.continue_stored(&committed)?;
         }
 
         let applied = read_position(&committed)?;
@@ -213,21 +213,20 @@ impl StateMachine {
         })
     }
 
-    /// Verifies the records from which the key index was built. A member can run with changed values, because reads
-    /// refuse them; the report has those.
+    /// Verifies what was loaded into memory: users, roles, leases, and the records from which the key index was built. A
+    /// member can run with changed values, because reads refuse them; the report has those.
     ///
     /// # Errors
-    /// If a record has changed otherwise, or is missing. The key index is then wrong, and so may be any read.
-    pub fn verify_index(&self) -> Result<ChecksumReport, StateMachineError> {
+    /// If anything else has changed, or a record is missing. Any response may then be wrong.
+    pub fn verify_loaded(&self) -> Result<ChecksumReport, StateMachineError> {
         if !self.settings.verifies_checksums {
             return Ok(ChecksumReport::default());
         }
+        verify_stored_state(self.store.committed())?;
         let report = self.store.verify_indexed_records()?;
-        match report.damage.iter().find(|damage| damage.kind != DamageKind::Value) {
+        match report.damage.iter().find(|damage| damage.affects_index()) {
             None => Ok(report),
-            Some(damage) => Err(StateMachineError::Changed {
-                what: damage.to_string(),
-            }),
+            Some(damage) => Err(damage.into()),
         }
     }
 

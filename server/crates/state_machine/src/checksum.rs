@@ -47,18 +47,11 @@ impl StateChecksum {
         Ok(checksum)
     }
 
-    /// Compares the records that were loaded from `committed` with the checksum that is stored there.
-    pub(crate) fn verify(&self, committed: &Committed) -> Result<(), StateMachineError> {
-        let Some(meta) = committed.bucket(schema::META)? else {
-            return Ok(());
-        };
-        let applied = read_position(committed)?;
-        match meta.get(schema::STATE_CHECKSUM)?.as_deref().and_then(decode) {
-            Some((position, sum)) if position == applied && sum != self.sum => Err(StateMachineError::Changed {
-                what: "a user, a role or a lease has changed on disk".to_owned(),
-            }),
-            _ => Ok(()),
-        }
+    /// Continues the sum that is stored in `committed`, from which the records were loaded. If they have changed, later
+    /// commits then keep showing that.
+    pub(crate) fn continue_stored(&mut self, committed: &Committed) -> Result<(), StateMachineError> {
+        self.sum = stored_sum(committed)?.unwrap_or(self.sum);
+        Ok(())
     }
 
     /// Follows the changes of a batch that is about to be committed.
@@ -100,7 +93,31 @@ impl StateChecksum {
 /// # Errors
 /// If they have changed, or the file cannot be read.
 pub fn verify_stored_state(committed: &Committed) -> Result<(), StateMachineError> {
-    StateChecksum::load(committed)?.verify(committed)
+    match stored_sum(committed)? {
+        Some(sum) if sum != StateChecksum::load(committed)?.sum => Err(StateMachineError::Changed {
+            what: "a user, a role or a lease has changed on disk".to_owned(),
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// Verifies all checksums on which the start of a member depends, without building its state.
+///
+/// # Errors
+/// If anything but a value has changed, or the file cannot be read.
+pub fn verify_for_start(committed: &Committed) -> Result<(), StateMachineError> {
+    verify_stored_state(committed)?;
+    mvcc::find_index_damage(committed)?.map_or(Ok(()), |damage| Err((&damage).into()))
+}
+
+/// `None` if the file has no checksum for its applied position.
+fn stored_sum(committed: &Committed) -> Result<Option<u32>, StateMachineError> {
+    let Some(meta) = committed.bucket(schema::META)? else {
+        return Ok(None);
+    };
+    let applied = read_position(committed)?;
+    let stored = meta.get(schema::STATE_CHECKSUM)?.as_deref().and_then(decode);
+    Ok(stored.and_then(|(position, sum)| (position == applied).then_some(sum)))
 }
 
 fn encode(position: LogPosition, sum: u32) -> Bytes {

@@ -155,6 +155,14 @@ pub enum StateMachineError {
     },
 }
 
+impl From<&mvcc::Damage> for StateMachineError {
+    fn from(damage: &mvcc::Damage) -> StateMachineError {
+        StateMachineError::Changed {
+            what: damage.to_string(),
+        }
+    }
+}
+
 impl StateMachineError {
     /// As [`storage::StorageError::is_transient`].
     pub fn is_transient(&self) -> bool {

@@ -29,7 +29,7 @@ pub use apply::{
     AppliedEntry, AuthoredRevisions, Downgrade, LogPosition, StateMachine, StateMachineSettings, read_position,
 };
 pub use auth::{Auth, AuthChange, AuthVersion, NewPassword, PasswordCheck, ROOT, Role, User};
-pub use checksum::verify_stored_state;
+pub use checksum::{verify_for_start, verify_stored_state};
 pub use command::{
     AlarmRequest, AuthRequest, Command, CommandError, Compare, CompareOperand, CompareOperator, DeleteRange, Identity,
     Operation, Permission, PermissionKind, Put, PutLease, Request, RequestId, Txn, TxnRange, decode_member_change,

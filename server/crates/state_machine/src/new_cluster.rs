@@ -55,6 +55,9 @@ impl NewCluster {
             let key = Bytes::from(member.id.to_string());
             batch.put(schema::MEMBERS, key, go_json(member).into());
         }
+
+        // The new cluster may reach the position that the checksum names.
+        batch.delete(schema::META, Bytes::from_static(schema::STATE_CHECKSUM));
         let LogPosition { index, term } = self.position();
         let voters: Vec<_> = self.members.iter().map(|member| member.id).collect();
         for (key, value) in [

@@ -67,6 +67,7 @@ impl Fixture {
             dial_timeout: Duration::from_secs(1),
             local_address: None,
             snapshot_timeout: Duration::from_secs(60),
+            verifies_checksums: true,
             snapshot_dir: data_paths(&config).snap,
             disk: Arc::new(disk.clone()),
             metrics: metrics.clone(),

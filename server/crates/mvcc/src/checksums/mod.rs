@@ -17,7 +17,7 @@ use storage::{Batch, Committed};
 use self::chunk::{Checksum, ChunkBuilder, Entry};
 pub(crate) use self::quarantine::Quarantine;
 pub(crate) use self::read::ReadVerifier;
-pub use self::verify::{ChecksumReport, Damage, DamageKind, repair_records};
+pub use self::verify::{ChecksumReport, Damage, DamageKind, find_index_damage, repair_records};
 use crate::error::MvccError;
 use crate::record::KeyValue;
 use crate::revision::{ChangePosition, RecordKey, Revision, encode_live, encode_mark};

@@ -65,6 +65,13 @@ impl ChecksumReport {
     }
 }
 
+impl Damage {
+    /// Whether a key index that is built from the record is wrong.
+    pub fn affects_index(&self) -> bool {
+        self.kind != DamageKind::Value
+    }
+}
+
 impl fmt::Display for Damage {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let position = self.position;
@@ -104,6 +111,20 @@ impl View {
     pub fn has_damaged_records(&self) -> bool {
         self.state.quarantine.has_records()
     }
+}
+
+/// The first damage in the file that would make a key index wrong, which is any but a changed value.
+///
+/// # Errors
+/// If the file cannot be read.
+pub fn find_index_damage(committed: &Committed) -> Result<Option<Damage>, MvccError> {
+    let mut first = None;
+    compare(committed, &ALL_REVISIONS, |mismatch| {
+        if let (Mismatch::Record(entry, stored), None) = (mismatch, &first) {
+            first = Some(classify(entry, stored)).filter(Damage::affects_index);
+        }
+    })?;
+    Ok(first)
 }
 
 /// The changes that replace the changed records of `damaged` with their intact copies in `backup`. `None` if no checksum

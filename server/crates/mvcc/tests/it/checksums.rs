@@ -165,6 +165,35 @@ fn reads_refuse_exactly_the_changed_records_without_a_verification() {
 }
 
 #[test]
+fn scan_does_not_pass_a_missing_record_or_a_changed_key() {
+    for is_missing in [true, false] {
+        let mut member = filled(5, 1);
+        let (key, record) = member.entries().remove(2);
+        let mut batch = Batch::new();
+        if is_missing {
+            batch.delete("key", key);
+        } else {
+            batch.put("key", key, flipped(&record, 2, 1));
+        }
+        member.edit_while_open(batch);
+
+        let view = member.store.view();
+        let keys = KeyRange::Range {
+            from: "k".into(),
+            to: "l".into(),
+        };
+        for (revision, passes_damage) in [(2, true), (4, true), (5, false)] {
+            let from = ChangePosition::first(Revision(revision));
+            let failures = [
+                view.history_from(from).unwrap().any(|event| event.is_err()),
+                view.versions(&keys, from).unwrap().any(|event| event.is_err()),
+            ];
+            assert_eq!(failures, [passes_damage; 2], "from revision {revision}");
+        }
+    }
+}
+
+#[test]
 fn store_that_ignores_checksums_returns_the_changed_value() {
     let mut member = change_value(filled(3, 1), 3);
     member.store.ignore_checksums();

@@ -698,9 +698,14 @@ fn open_changed(mut fixture: Fixture, changes: Batch, settings: StateMachineSett
         .expect("open")
         .commit(changes)
         .expect("committed");
-    StateMachine::open(committed, settings)
-        .map(drop)
-        .map_err(|error| error.to_string())
+    let mut machine = StateMachine::open(committed, settings).expect("valid");
+    let at_open = machine.verify_loaded().map(drop).map_err(|error| error.to_string());
+
+    // A tool that goes on regardless must not cover the change up.
+    let committed = fixture.store.as_mut().expect("open").commit(machine.take_batch());
+    let later = state_machine::verify_stored_state(&committed.expect("committed"));
+    assert_eq!(later.is_ok(), at_open.is_ok());
+    at_open
 }
 
 fn without_lease() -> Batch {
@@ -710,7 +715,7 @@ fn without_lease() -> Batch {
 }
 
 #[test]
-fn changed_bit_in_a_user_a_lease_or_the_auth_flag_fails_the_open() {
+fn changed_bit_in_a_user_a_lease_or_the_auth_flag_is_found() {
     for (bucket, key) in [
         (schema::AUTH, Bytes::from_static(schema::AUTH_ENABLED)),
         (schema::AUTH_USERS, "root".into()),
@@ -719,7 +724,9 @@ fn changed_bit_in_a_user_a_lease_or_the_auth_flag_fails_the_open() {
         let fixture = checksummed_fixture("3.5.0");
         let records = fixture.committed().bucket(bucket).expect("readable").expect("exists");
         let mut record = records.get(&key).expect("readable").expect("exists").to_vec();
-        *record.last_mut().expect("not empty") ^= 1;
+        // In the flag, the user's name and the time to live.
+        let at = record.len().min(4) - 1;
+        record[at] ^= 1;
         let mut batch = Batch::new();
         batch.put(bucket, key, record.into());
         let error = open_changed(fixture, batch, SETTINGS).expect_err(bucket);
