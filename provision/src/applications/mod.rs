@@ -19,6 +19,7 @@ use crate::client::{MemberAddress, MemberClient, MemberError, for_each_concurren
 use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ClientEntry, LeafRole, Spec, TlsMode};
+use crate::host::systemd;
 use crate::output::Output;
 use crate::paths::CLIENTS_DIR;
 use crate::pki::commands::token::start_signing;
@@ -71,14 +72,38 @@ impl WantedClients {
     /// Makes the changes through this host's member.
     pub(crate) fn execute(&self, spec: &Spec, output: &Output) -> Result<(), CommandError> {
         let client = MemberClient::connect(&MemberAddress::local(spec))?;
-        set_access(&client, &self.access, &output.bar(single_host::PHASE))?;
+        let changes = set_access(&client, &self.access, &output.bar(single_host::PHASE))?;
 
         let dir = CertDir::for_host(&spec.tls);
-        if dir.has_authority() && Applications::read(&dir)? != self.applications {
-            self.applications.write(&dir)?;
-            start_signing(spec, output);
+        if !dir.has_authority() {
+            return Ok(());
+        }
+        let before = Applications::read(&dir)?;
+        if before == self.applications {
+            return Ok(());
+        }
+        self.applications.write(&dir)?;
+        start_signing(spec, output);
+
+        // A new host only learns of earlier revocations, and a further signer finds the users changed.
+        let has_revoked =
+            !before.validities.is_empty() && !changes.is_empty() && before.revoked != self.applications.revoked;
+        if has_revoked && spec.backup.enabled && spec.backup.remote.is_some() {
+            start_backup(output);
         }
         Ok(())
+    }
+}
+
+/// A backup takes the list of the revoked users to the bucket, where it outlives the hosts.
+fn start_backup(output: &Output) {
+    let started = systemd::control()
+        .args(["start", "--no-block", "holdfast-backup.service"])
+        .run();
+    if let Err(error) = started {
+        output.progress(&format!(
+            "Only the next backup takes the revocation to the bucket: {error}"
+        ));
     }
 }
 

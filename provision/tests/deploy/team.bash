@@ -137,6 +137,23 @@ restore_that_a_colleague_has_finished_is_not_repeated() {
     operate 4 "start a cluster of one" "$restore --again --plan"
 }
 
+revocation_outlives_all_hosts_and_an_earlier_backup() {
+    operate 0 "" ". cluster.secrets/client/client.env && ETCDCTL_ENDPOINTS=\${ETCDCTL_ENDPOINTS%%,*} holdfast snapshot save earlier.db"
+    with_files /srv/web 0 OK "holdfast put /web/leaked 1"
+    check_out colleague
+    sed -i '/^\[\[clients\]\]$/,$d' "$HOME_DIR/colleague/cluster.toml"
+    operate 0 "delete the user web" "cd colleague && provision deploy cluster.toml --allow revoke:web"
+    wait_for meta.json operator grep --recursive --files-with-matches '"web"' --include=meta.json /srv/s3
+    reinstall "${NODES[@]}"
+
+    # The job has the vault's key, and a file that lists the application again.
+    check_out job s3.keys "$(basename "$HOME_DIR"/holdfast_*.deb)"
+    install -D -m 0600 -t "$HOME_DIR/job/cluster.secrets" "$HOME_DIR/cluster.secrets/ca.key"
+    operate 0 "" "cd job && provision deploy cluster.toml --restore ../earlier.db"
+    with_files /srv/web 1 "permission denied" "holdfast get /web/a"
+    with_files /root/job/cluster.secrets/clients/web 0 OK "holdfast put /web/a 3"
+}
+
 # kill_once_restored DIR COMMAND
 kill_once_restored() {
     rm -f "$HOME_DIR/deploy.out"

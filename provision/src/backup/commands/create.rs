@@ -22,7 +22,7 @@ use crate::backup::{
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Failure};
-use crate::config::{ByteSize, HttpUrl, Remote, Spec};
+use crate::config::{ByteSize, HttpUrl, Remote, Spec, TlsMode};
 use crate::exit_code::Exit;
 use crate::host::disk::data_origin;
 use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance, wait_for_maintenance_lock};
@@ -311,6 +311,7 @@ fn save(
         config: &configuration.text,
         cluster_name: spec.token.as_str(),
         ca_fingerprint: pki::newest_ca(spec),
+        revoked_users: revoked_users(spec, &mut client, output),
         incarnations: &incarnations,
         deadline: Deadline::within(spec.backup.timeout.as_duration()),
         bar: &bar,
@@ -395,6 +396,21 @@ fn save(
         backup: meta,
         remote: uploaded,
     })
+}
+
+/// A backup is worth more than this list, which the earlier backups have too. So a member without a leader gives none.
+fn revoked_users(spec: &Spec, client: &mut MemberClient, output: &Output) -> pki::RevokedUsers {
+    if spec.tls.mode != TlsMode::ClusterCa || client.status().is_ok_and(|status| status.leader_id.is_none()) {
+        return pki::RevokedUsers::default();
+    }
+    match client.access_names() {
+        Ok(access) => pki::RevokedUsers(access.revoked),
+        Err(error) => {
+            let text = format!("the backup does not list the revoked users: {error}");
+            output.log(StepStatus::Warning, PHASE, &text, json!({}));
+            pki::RevokedUsers::default()
+        }
+    }
 }
 
 /// The checks that precede a backup. It fails unless they are complete, so that its unit repeats it.

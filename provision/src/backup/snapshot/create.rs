@@ -20,6 +20,7 @@ use crate::config::{IncarnationId, StoragePrefix};
 use crate::desired::space::FileSystem;
 use crate::host::records::state::Sha256Hex;
 use crate::host::{ServerTool, chown_like, file_error, sync_parent};
+use crate::pki::RevokedUsers;
 use crate::progress::ProgressLine;
 
 /// The length of the hash at the end of a snapshot.
@@ -37,6 +38,7 @@ pub(crate) struct BackupOptions<'a> {
     pub(crate) config: &'a str,
     pub(crate) cluster_name: &'a str,
     pub(crate) ca_fingerprint: Option<String>,
+    pub(crate) revoked_users: RevokedUsers,
     pub(crate) author: Author,
     pub(crate) slot: NameSlot,
     /// The incarnations that the host has been part of.
@@ -153,6 +155,7 @@ pub(crate) fn create(
             has_quorum: Some(has_quorum),
             is_confirmed,
             ca_fingerprint: options.ca_fingerprint.clone(),
+            revoked_users: options.revoked_users.clone(),
             kept_at: options.kept_at,
             host: Some(options.author.clone()),
             reserved_bytes,

@@ -10,6 +10,7 @@ use crate::backup::{Author, LogIndex, UnixTime};
 use crate::client::KeyHash;
 use crate::config::{ByteSize, ClusterId, IncarnationId, MemberId, StoragePrefix};
 use crate::host::records::state::Sha256Hex;
+use crate::pki::RevokedUsers;
 
 /// The format version of `meta.json`. It is increased when a key changes its meaning.
 pub(super) const META_SCHEMA: u32 = 1;
@@ -50,6 +51,9 @@ pub(crate) struct BackupMeta {
     /// releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ca_fingerprint: Option<String>,
+    /// The users of removed applications. After the loss of all hosts, this keeps them out of older data too.
+    #[serde(default, skip_serializing_if = "RevokedUsers::is_empty")]
+    pub(crate) revoked_users: RevokedUsers,
     /// The Unix time at which the operator has kept this history after a rollback, if that has happened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) kept_at: Option<u64>,

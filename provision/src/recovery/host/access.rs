@@ -6,8 +6,10 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::rebuild::Rebuild;
-use crate::applications::{WantedAccess, restored, single_host};
+use crate::applications::{WantedAccess, recorded_on_host, restored, single_host};
+use crate::backup::catalog::Incarnation;
 use crate::backup::drill::{STARTUP_TIMEOUT, wait_for_leadership};
+use crate::backup::replay::Recovery;
 use crate::backup::scratch_member::{ScratchMember, ScratchOptions};
 use crate::client::access::AccessChange;
 use crate::client::{MemberAddress, MemberClient};
@@ -20,6 +22,7 @@ use crate::deploy::observe::RecoveryRecord;
 use crate::host::MemberDirs;
 use crate::host::records::state_file;
 use crate::output::StepStatus;
+use crate::pki::{self, RevokedUsers};
 use crate::recovery::request::REVOCATIONS;
 use crate::setup::observe::status_with_leader;
 
@@ -44,14 +47,39 @@ pub(super) fn require_known(rebuild: &Rebuild<'_>, has_consent: bool) -> Result<
     Ok(())
 }
 
+/// The revocations that the backups have for the certificates of this host's CAs. A host that has a list of its
+/// applications knows them itself.
+pub(super) fn saved_revocations(
+    rebuild: &Rebuild<'_>,
+    recovery: &Recovery<'_>,
+    has_consent: bool,
+) -> Result<RevokedUsers, CommandError> {
+    let cas = pki::trusted_cas(rebuild.spec);
+    let has_own_list = recorded_on_host(rebuild.spec).is_ok_and(|recorded| !recorded.validities.is_empty());
+    if cas.is_empty() || has_own_list {
+        return Ok(RevokedUsers::default());
+    }
+    let stores = match recovery.repository.incarnations() {
+        Ok(stores) => stores,
+        Err(_) if has_consent => Vec::new(),
+        Err(error) => return Err(refusal(&error.into())),
+    };
+    let metas = stores.iter().flat_map(Incarnation::all_metas);
+    let of_same_ca = metas.filter(|meta| meta.ca_fingerprint.as_ref().is_some_and(|ca| cas.contains(ca)));
+    Ok(RevokedUsers(
+        of_same_ca.flat_map(|meta| meta.revoked_users.0.clone()).collect(),
+    ))
+}
+
 /// Runs the data in a private server, so that the member never serves the users of the backup. Returns whether the data
 /// has the users in force, which only `has_consent` lets it lack.
 pub(super) fn update_before_start(
     rebuild: &Rebuild<'_>,
     restored: MemberDirs<'_>,
+    saved: &RevokedUsers,
     has_consent: bool,
 ) -> Result<bool, CommandError> {
-    let updated = update(rebuild, |wanted| {
+    let updated = update(rebuild, saved, |wanted| {
         let mut server = ScratchMember::start(&ScratchOptions {
             tool: &rebuild.tool,
             dirs: restored,
@@ -69,14 +97,14 @@ pub(super) fn update_before_start(
 }
 
 /// For a restore on several hosts, whose data can change only through their log, and as a second attempt.
-pub(super) fn update_after_start(rebuild: &Rebuild<'_>) -> Result<(), CommandError> {
+pub(super) fn update_after_start(rebuild: &Rebuild<'_>, saved: &RevokedUsers) -> Result<(), CommandError> {
     let spec = rebuild.spec;
     let warn = |text: &str| {
         rebuild
             .output
             .log(StepStatus::Warning, single_host::PHASE, text, json!({}));
     };
-    let updated = update(rebuild, |wanted| {
+    let updated = update(rebuild, saved, |wanted| {
         if clock::wait_for(ELECTION_TIMEOUT, || status_with_leader(spec)).is_some() {
             return restored::update_access(&MemberClient::connect(&MemberAddress::local(spec))?, spec, wanted);
         }
@@ -97,11 +125,16 @@ pub(super) fn update_after_start(rebuild: &Rebuild<'_>) -> Result<(), CommandErr
 
 fn update(
     rebuild: &Rebuild<'_>,
+    saved: &RevokedUsers,
     execute: impl FnOnce(Option<&WantedAccess>) -> Result<Vec<AccessChange>, CommandError>,
 ) -> Result<(), CommandError> {
     let changes = match access_in_force(rebuild.spec)? {
         None if !rebuild.spec.requires_users() => Vec::new(),
-        wanted => execute(wanted.as_ref())?,
+        None => execute(None)?,
+        Some(mut wanted) => {
+            wanted.revoked.0.extend(saved.0.iter().cloned());
+            execute(Some(&wanted))?
+        }
     };
     for change in changes {
         rebuild

@@ -198,6 +198,7 @@ impl<'a> Rebuild<'a> {
             return Err(CommandError::refused(cause).hint(Hint::text("no data was changed; run the command again")));
         }
 
+        let saved = access::saved_revocations(self, recovery, discards_revocations)?;
         let bump = match self.bump {
             Some(bump) => bump,
             None => default_bump(
@@ -227,7 +228,7 @@ impl<'a> Rebuild<'a> {
         let data = self.replace_data(selected, &new, |restored| {
             // Several members must start from the same data.
             if needs_users && self.is_alone() {
-                needs_users = !access::update_before_start(self, restored, discards_revocations)?;
+                needs_users = !access::update_before_start(self, restored, &saved, discards_revocations)?;
             }
             Ok(())
         })?;
@@ -237,7 +238,7 @@ impl<'a> Rebuild<'a> {
 
         // The data is in place, so the remaining steps must run.
         let failure = needs_users
-            .then(|| access::update_after_start(self))
+            .then(|| access::update_after_start(self, &saved))
             .and_then(Result::err);
         if let Some(error) = &failure {
             self.output
