@@ -339,7 +339,10 @@ fn member_conditions(member: &Member, response: &Response, recover: Step) -> Vec
     let mut findings = Vec::new();
 
     if let Some(damage) = member.damage_of_only_voter() {
-        let (cause, effect) = ("the disk has changed data", "reads of that data and backups fail");
+        let (cause, effect) = (
+            "the disk has changed data",
+            "backups fail, and so do reads of changed keys",
+        );
         let remedy = Remedy::new(recover).note("to repair it from a backup");
         findings.push(Finding::on(&member.name, State::Corrupt, cause, effect, remedy).detail(damage));
     } else if let Some(damage) = &conditions.damage {

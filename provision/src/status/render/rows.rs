@@ -305,10 +305,7 @@ impl Rows<'_> {
 
     fn conditions(&mut self, conditions: &Conditions) {
         if let Some(damage) = &conditions.damage {
-            self.warn(
-                "scrub",
-                &format!("{damage}; this member keeps running, and may serve wrong data"),
-            );
+            self.warn("scrub", &format!("{damage}; this member keeps running"));
         } else if let Some(time) = conditions.scrubbed {
             self.add(
                 true,

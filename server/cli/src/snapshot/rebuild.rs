@@ -18,7 +18,7 @@ use holdfast_server::console::print_error;
 use holdfast_server::for_tools::bootstrap_entries;
 use member::{DataDirPaths, create_dir_durably};
 use mvcc::Revision;
-use state_machine::{NewCluster, StateMachine, verify_for_start};
+use state_machine::{NewCluster, StateMachine};
 use storage::disk::{Disk, OpenMode, parent_dir};
 use storage::raft_snapshot::RaftSnapshot;
 use storage::wal::{self, HardState, Index, NodeId, Record, Term};
@@ -262,13 +262,17 @@ impl Backup {
             let path = path.display();
             CommandError::data(format!("{path} is damaged: {error}"))
         })?;
-        if let Err(error) = verify_for_start(&committed) {
-            let damage = format!("{} is damaged: {}", path.display(), without_advice(&error.to_string()));
-            if hash_check == HashCheck::Required {
+        let describe = |damage: &str| format!("{} is damaged: {}", path.display(), without_advice(damage));
+        let tolerated = match machine.verify_loaded() {
+            Ok(report) => report.problem(),
+            Err(error) if hash_check == HashCheck::Skipped => Some(error.to_string()),
+            Err(error) => {
                 let advice = "use another backup; if there is none, add --skip-hash-check to restore it as it is";
-                return Err(CommandError::data(damage).with_advice(advice));
+                return Err(CommandError::data(describe(&error.to_string())).with_advice(advice));
             }
-            print_error(&format!("warning: {damage}"));
+        };
+        if let Some(damage) = tolerated {
+            print_error(&format!("warning: {}", describe(&damage)));
         }
         let revision = machine.view().revision();
         Ok(Backup { committed, revision })

@@ -18,13 +18,12 @@ use std::collections::HashMap;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use storage::Committed;
 
-use crate::compaction::{FINISHED_MARK, META_BUCKET, SCHEDULED_MARK};
 use crate::error::MvccError;
 use crate::history::{KeyChange, KeyHistory};
 use crate::key_block::{KEY_BYTES_MAX, shared_length};
 use crate::key_index::{BulkLoader, KeyIndex};
 use crate::record::{Cursor, LeaseId, put_varint};
-use crate::restore::read_mark;
+use crate::restore::{stored_compaction, stored_revision};
 use crate::revision::{ChangePosition, Revision, SUB_MAX};
 
 const MAGIC: &[u8] = b"holdfast index 1\n";
@@ -149,12 +148,8 @@ impl Checkpoint {
     /// # Errors
     /// When the file cannot be read.
     pub fn fits(&self, committed: &Committed) -> Result<bool, MvccError> {
-        let meta = committed.bucket(META_BUCKET)?;
-        let scheduled = read_mark(meta.as_ref(), SCHEDULED_MARK)?;
-        let compacted = scheduled.max(read_mark(meta.as_ref(), FINISHED_MARK)?);
-        let last = crate::last_record_revision(committed)?;
-        let newest = last.max(compacted.unwrap_or_default()).max(Revision::FIRST);
-        Ok(self.revision() <= newest && !is_checkpoint_stale(self.revision(), compacted))
+        let is_stale = is_checkpoint_stale(self.revision(), stored_compaction(committed)?);
+        Ok(self.revision() <= stored_revision(committed)? && !is_stale)
     }
 }
 

@@ -44,6 +44,7 @@ pub use key_block::KEY_BYTES_MAX;
 pub use key_index::FoundChanges;
 pub use range::{KeyRange, RangeContent, RangeOrder, RangeQuery, RangeResult, RecordList, RevisionFilters, SortBy};
 pub use record::{KeyValue, LeaseId, MalformedRecord, RecordFields};
+pub use restore::stored_revision;
 pub use revision::{ChangePosition, RECORD_KEY_BYTES, RecordKey, Revision, SUB_MAX, TOMBSTONE_KEY_BYTES};
 pub use scrub::ScrubStep;
 pub use store::{BATCH_BYTES, BATCH_OPERATIONS, OpenedStore, RECENT_BYTES_MAX, Store};

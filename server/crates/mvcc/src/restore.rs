@@ -11,10 +11,10 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 
 use bytes::Bytes;
-use storage::{Bucket, key_prefix};
+use storage::{Bucket, Committed, key_prefix};
 
 use crate::checkpoint::Checkpoint;
-use crate::compaction::META_BUCKET;
+use crate::compaction::{FINISHED_MARK, META_BUCKET, SCHEDULED_MARK};
 use crate::error::MvccError;
 use crate::history::KeyChange;
 use crate::key_block::{KEY_BYTES_MAX, shared_length};
@@ -282,6 +282,23 @@ impl SortedChunk {
             (self.chunk.key(entry), entry.record)
         }));
     }
+}
+
+/// The revision at which a store opens from this file.
+///
+/// # Errors
+/// When the file cannot be read.
+pub fn stored_revision(committed: &Committed) -> Result<Revision, MvccError> {
+    let compacted = stored_compaction(committed)?.unwrap_or_default();
+    Ok(crate::last_record_revision(committed)?
+        .max(compacted)
+        .max(Revision::FIRST))
+}
+
+/// The revision of the last compaction, which need not have finished.
+pub(crate) fn stored_compaction(committed: &Committed) -> Result<Option<Revision>, MvccError> {
+    let meta = committed.bucket(META_BUCKET)?;
+    Ok(read_mark(meta.as_ref(), SCHEDULED_MARK)?.max(read_mark(meta.as_ref(), FINISHED_MARK)?))
 }
 
 /// Reads a compaction mark.

@@ -13,7 +13,7 @@ use storage::{Batch, Committed};
 
 use crate::alarm::{AlarmKind, Alarms};
 use crate::auth::{Auth, AuthChange, MEMBER_AUTH_REVISION};
-use crate::checksum::{StateChecksum, verify_stored_state};
+use crate::checksum::{StateChecksum, StateVersion, verify_stored_state};
 use crate::command::{AlarmRequest, AuthRequest, Command, Identity, Operation, Request, RequestId, Txn};
 use crate::error::{ApplyError, RequestError, StateMachineError};
 use crate::kv::KvWriter;
@@ -469,13 +469,18 @@ impl StateMachine {
             "the applied index never decreases"
         );
 
+        let version = StateVersion {
+            applied: self.applied,
+            revision: self.store.revision(),
+            auth_revision: self.auth.revision(),
+        };
         let batch = self.store.batch_mut();
         self.auth.store_roles(batch);
         self.checksum.follow(batch);
 
         // etcd 3.4 may get this database as a snapshot, and changes leases without storing its applied index.
         if self.members.is_version_at_least(3, 5) {
-            self.checksum.store(self.applied, batch);
+            self.checksum.store(version, batch);
         }
         if self.applied.index > 0 {
             for (key, value) in [

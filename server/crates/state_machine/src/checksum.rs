@@ -3,20 +3,21 @@
 //! Every commit stores it in [`schema::META`], in the page that has the applied position anyway:
 //!
 //! ```text
-//! index (8 bytes), term (8 bytes), sum (4 bytes), CRC-32C of these (4 bytes); all big endian
+//! index, term, revision, auth revision (8 bytes each), sum (4 bytes), CRC-32C of these (4 bytes); all big endian
 //! ```
 //!
-//! The sum adds the CRC-32C of each record, so a change costs one hash. etcd and release 0.5.0 do not update it. From
-//! etcd 3.5 on, they change these records only together with the applied position, so the sum counts only at the position
-//! that it names.
+//! The sum adds the CRC-32C of each record, so a change costs one hash. etcd and release 0.5.0 do not update it, so it counts
+//! only for the [`StateVersion`] that it names.
 
 use std::collections::HashMap;
 
 use bytes::{BufMut as _, Bytes};
 use crc32c::{crc32c, crc32c_append};
+use mvcc::Revision;
 use storage::{Batch, Committed, StorageError};
 
 use crate::apply::{LogPosition, read_position};
+use crate::auth::stored_auth_revision;
 use crate::error::StateMachineError;
 use crate::schema;
 
@@ -24,6 +25,15 @@ const BUCKETS: [&str; 4] = [schema::AUTH, schema::AUTH_USERS, schema::AUTH_ROLES
 
 /// Every new or restored cluster begins in this term, so a position in it does not identify a state.
 const FIRST_TERM: u64 = 1;
+
+/// Changes whenever etcd 3.5 or later, or release 0.5.0, changes one of the records. The position alone would repeat,
+/// because a restore by their tools starts the log again.
+#[derive(Clone, Copy)]
+pub(crate) struct StateVersion {
+    pub(crate) applied: LogPosition,
+    pub(crate) revision: Revision,
+    pub(crate) auth_revision: u64,
+}
 
 /// The checksum of the records as of the last batch.
 #[derive(Default)]
@@ -63,11 +73,11 @@ impl StateChecksum {
         }
     }
 
-    /// Adds the checksum to the batch that leads to the state at `applied`.
-    pub(crate) fn store(&self, applied: LogPosition, batch: &mut Batch) {
-        if applied.term > FIRST_TERM {
+    /// Adds the checksum to the batch that leads to `version`.
+    pub(crate) fn store(&self, version: StateVersion, batch: &mut Batch) {
+        if version.applied.term > FIRST_TERM {
             let key = Bytes::from_static(schema::STATE_CHECKSUM);
-            batch.put(schema::META, key, encode(applied, self.sum));
+            batch.put(schema::META, key, encode(version, self.sum));
         }
     }
 
@@ -110,35 +120,32 @@ pub fn verify_for_start(committed: &Committed) -> Result<(), StateMachineError> 
     mvcc::find_index_damage(committed)?.map_or(Ok(()), |damage| Err((&damage).into()))
 }
 
-/// `None` if the file has no checksum for its applied position.
+/// `None` if the file has no checksum for its version. One that is damaged itself accuses no record.
 fn stored_sum(committed: &Committed) -> Result<Option<u32>, StateMachineError> {
-    let Some(meta) = committed.bucket(schema::META)? else {
+    let meta = committed.bucket(schema::META)?;
+    let Some(stored) = meta.map(|meta| meta.get(schema::STATE_CHECKSUM)).transpose()?.flatten() else {
         return Ok(None);
     };
-    let applied = read_position(committed)?;
-    let stored = meta.get(schema::STATE_CHECKSUM)?.as_deref().and_then(decode);
-    Ok(stored.and_then(|(position, sum)| (position == applied).then_some(sum)))
+    let version = StateVersion {
+        applied: read_position(committed)?,
+        revision: mvcc::stored_revision(committed)?,
+        auth_revision: stored_auth_revision(committed)?,
+    };
+    let sum = stored
+        .last_chunk()
+        .map(|tail| (u64::from_be_bytes(*tail) >> u32::BITS) as u32);
+    Ok(sum.filter(|sum| encode(version, *sum) == stored))
 }
 
-fn encode(position: LogPosition, sum: u32) -> Bytes {
+fn encode(version: StateVersion, sum: u32) -> Bytes {
     let mut bytes = Vec::new();
-    bytes.put_u64(position.index);
-    bytes.put_u64(position.term);
+    bytes.put_u64(version.applied.index);
+    bytes.put_u64(version.applied.term);
+    bytes.put_i64(version.revision.0);
+    bytes.put_u64(version.auth_revision);
     bytes.put_u32(sum);
     bytes.put_u32(crc32c(&bytes));
     bytes.into()
-}
-
-/// `None` if the stored checksum is damaged itself, and so accuses no record.
-fn decode(stored: &[u8]) -> Option<(LogPosition, u32)> {
-    let (index, rest) = stored.split_first_chunk()?;
-    let (term, rest) = rest.split_first_chunk()?;
-    let sum = u32::from_be_bytes(*rest.first_chunk()?);
-    let position = LogPosition {
-        index: u64::from_be_bytes(*index),
-        term: u64::from_be_bytes(*term),
-    };
-    (encode(position, sum) == stored).then_some((position, sum))
 }
 
 #[cfg(test)]
@@ -152,12 +159,17 @@ mod tests {
         batch.put(schema::LEASE, "key".into(), "value".into());
         let mut checksum = StateChecksum::default();
         checksum.follow(&batch);
-        checksum.store(LogPosition { index: 300, term: 2 }, &mut batch);
+        let version = StateVersion {
+            applied: LogPosition { index: 300, term: 2 },
+            revision: Revision(9),
+            auth_revision: 5,
+        };
+        checksum.store(version, &mut batch);
 
         let stored = batch.changes(schema::META)[0].1.as_ref().unwrap();
         assert_eq!(
             format!("{stored:x}"),
-            "000000000000012c0000000000000002e8008944f50878cb"
+            "000000000000012c000000000000000200000000000000090000000000000005e800894455352ee7"
         );
     }
 }

@@ -8,10 +8,9 @@ use storage::{Batch, Committed};
 
 use super::chunk::{self, Checksum, Entry};
 use super::{CHECKSUM_BUCKET, PRUNED_MARK};
-use crate::compaction::{FINISHED_MARK, META_BUCKET, SCHEDULED_MARK};
 use crate::error::MvccError;
 use crate::record::KeyValue;
-use crate::restore::read_mark;
+use crate::restore::stored_compaction;
 use crate::revision::{ChangePosition, RecordKey, Revision, encode_live, encode_mark};
 use crate::state::{KEY_BUCKET, decode_record_key};
 use crate::view::View;
@@ -188,8 +187,7 @@ fn compare(
     let (Some(chunks), Some(records)) = (committed.bucket(CHECKSUM_BUCKET)?, committed.bucket(KEY_BUCKET)?) else {
         return Ok(0);
     };
-    let meta = committed.bucket(META_BUCKET)?;
-    let compacted = read_mark(meta.as_ref(), SCHEDULED_MARK)?.max(read_mark(meta.as_ref(), FINISHED_MARK)?);
+    let compacted = stored_compaction(committed)?;
     let pruned = chunks.get(PRUNED_MARK.as_bytes())?;
 
     // The checksums at the compaction's own revision always stay, because only some versions of etcd keep its tombstones.

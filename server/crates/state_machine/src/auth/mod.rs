@@ -18,6 +18,7 @@ use proto::authpb;
 use crate::command::{Identity, Permission, PermissionKind};
 pub use changes::NewPassword;
 use key_set::KeySet;
+pub(crate) use records::stored_auth_revision;
 
 /// Name of the user and of the role with all permissions.
 pub const ROOT: &str = "root";

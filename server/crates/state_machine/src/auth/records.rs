@@ -27,7 +27,7 @@ impl Auth {
     pub fn load(committed: &Committed) -> Result<Auth, StateMachineError> {
         let mut auth = Auth {
             enabled: false,
-            revision: FIRST_REVISION,
+            revision: stored_auth_revision(committed)?,
             users: HashMap::new(),
             roles: HashMap::new(),
             unsaved_roles: BTreeSet::new(),
@@ -37,12 +37,6 @@ impl Auth {
         if let Some(bucket) = committed.bucket(schema::AUTH)? {
             let enabled = bucket.get(schema::AUTH_ENABLED)?;
             auth.enabled = enabled.is_some_and(|value| value.first() == Some(&1));
-            if let Some(value) = bucket.get(schema::AUTH_REVISION)? {
-                auth.revision = schema::decode_u64(&value).ok_or_else(|| {
-                    let reason = "not an 8-byte integer";
-                    StateMachineError::invalid_record(schema::AUTH, schema::AUTH_REVISION, &reason)
-                })?;
-            }
         }
         if let Some(bucket) = committed.bucket(schema::AUTH_ROLES)? {
             for record in bucket.range(&[])? {
@@ -117,6 +111,19 @@ impl Auth {
         let key = Bytes::from_static(schema::AUTH_REVISION);
         batch.put(schema::AUTH, key, schema::encode_u64(self.revision));
     }
+}
+
+pub(crate) fn stored_auth_revision(committed: &Committed) -> Result<u64, StateMachineError> {
+    let bucket = committed.bucket(schema::AUTH)?;
+    let Some(value) = bucket
+        .map(|bucket| bucket.get(schema::AUTH_REVISION))
+        .transpose()?
+        .flatten()
+    else {
+        return Ok(FIRST_REVISION);
+    };
+    schema::decode_u64(&value)
+        .ok_or_else(|| StateMachineError::invalid_record(schema::AUTH, schema::AUTH_REVISION, &"not an 8-byte integer"))
 }
 
 /// A name as stored in the database.

@@ -738,9 +738,22 @@ fn changed_bit_in_a_user_a_lease_or_the_auth_flag_is_found() {
 fn changes_by_programs_without_the_checksum_are_accepted() {
     assert!(open_changed(checksummed_fixture("3.5.0"), without_lease(), SETTINGS).is_err());
 
-    let mut next_entry = without_lease();
-    next_entry.put(schema::META, schema::CONSISTENT_INDEX.into(), schema::encode_u64(99));
-    assert_eq!(open_changed(checksummed_fixture("3.5.0"), next_entry, SETTINGS), Ok(()));
+    // After a restore by etcd's tool, the same position can come again with other revisions.
+    let (record_key, length) = mvcc::RecordKey::live(mvcc::ChangePosition::first(Revision(2))).encode();
+    let record = Bytes::from_static(b"\x0a\x01k\x10\x02\x18\x02\x20\x01");
+    for (bucket, key, value) in [
+        (schema::META, schema::CONSISTENT_INDEX, schema::encode_u64(99)),
+        (schema::AUTH, schema::AUTH_REVISION, schema::encode_u64(99)),
+        (schema::KEY, &record_key[..length], record),
+    ] {
+        let mut changes = without_lease();
+        changes.put(bucket, Bytes::copy_from_slice(key), value);
+        assert_eq!(
+            open_changed(checksummed_fixture("3.5.0"), changes, SETTINGS),
+            Ok(()),
+            "{bucket}"
+        );
+    }
     assert_eq!(
         open_changed(checksummed_fixture("3.4.0"), without_lease(), SETTINGS),
         Ok(())
