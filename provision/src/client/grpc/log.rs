@@ -117,12 +117,29 @@ impl MemberError {
 
     /// Whether the error means that the member's log is not a continuation of the caller's last entry.
     pub(crate) fn is_other_log(&self) -> bool {
-        matches!(
+        // etcd's own refusals, such as that of a learner, have the same code, but say nothing about the log.
+        let is_contradicted = matches!(
             self,
-            MemberError::Refused {
-                code: Code::OutOfRange | Code::FailedPrecondition,
-                ..
-            }
-        )
+            MemberError::Refused { code: Code::FailedPrecondition, message, .. } if !message.starts_with("etcdserver:")
+        );
+        is_contradicted || self.lacks_entries()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Status;
+
+    use super::*;
+
+    #[test]
+    fn refusal_of_a_learner_does_not_contradict_the_archive() {
+        for (message, is_other_log) in [
+            ("etcdserver: rpc not supported for learner", false),
+            ("the log has a different entry at index 18", true),
+        ] {
+            let error = status_error(CALL, "https://db-1:2379", &Status::failed_precondition(message));
+            assert_eq!(error.is_other_log(), is_other_log, "{message}");
+        }
     }
 }
