@@ -126,7 +126,7 @@ impl View {
         let mut verifier = self.state.verifier();
         let mut previous = match from.sub.checked_sub(1) {
             Some(sub) => ChangePosition { sub, ..from },
-            None => ChangePosition::first(Revision(from.revision.0 - 1)),
+            None => ChangePosition::first(Revision(from.revision.0.saturating_sub(1))),
         };
         Ok(self.state.records_from(from)?.map(move |record| {
             let (at, record) = record?;
