@@ -242,9 +242,9 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "needs strip and ldd"]
+    #[ignore = "needs strip"]
     fn failed_release_leaves_no_file_and_keeps_the_earlier_ones() {
-        prerequisites::require!("strip", "ldd");
+        prerequisites::require!("strip");
         let out = tempfile::tempdir().expect("temporary directory");
         let earlier = out.path().join(release::SUMS);
         fs::write(&earlier, "earlier").expect("file");

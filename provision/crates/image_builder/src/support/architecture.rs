@@ -31,6 +31,14 @@ impl Architecture {
         }
     }
 
+    /// The path of glibc's dynamic loader, which the ABI fixes.
+    pub(crate) fn loader(self) -> &'static str {
+        match self {
+            Self::Amd64 => "/lib64/ld-linux-x86-64.so.2",
+            Self::Arm64 => "/lib/ld-linux-aarch64.so.1",
+        }
+    }
+
     /// The GPT type of the root partition. systemd-repart grows only a partition of the machine's own type.
     pub(crate) fn root_partition_type(self) -> &'static str {
         match self {

@@ -65,18 +65,39 @@ impl Binary {
         }
     }
 
-    /// The loader and the shared libraries, relative to [`Self::system_root`].
+    /// The loader and the shared libraries, relative to [`Self::system_root`]. They are those in the loader's own
+    /// directories, because a container image has neither this machine's `ld.so.cache` nor its `LD_LIBRARY_PATH`.
     pub(crate) fn libraries(&self) -> Result<Vec<String>, ImageError> {
         let command = match self.foreign_cpu {
             Some(cpu) => Subprocess::new(format!("qemu-{cpu}")).args(["-E", "LD_TRACE_LOADED_OBJECTS=1"]),
-            None => Subprocess::new("ldd"),
+            None => Subprocess::new(Architecture::HOST.loader()).args(["--inhibit-cache", "--list"]),
         };
-        let listing = command.arg(&self.path).run()?.text();
+        let listing = command.without_variables("LD_").arg(&self.path).run()?.text();
         if let Some(line) = listing.lines().find(|line| line.contains("not found")) {
             let message = format!("does not run on this machine: {}", line.trim());
             return Err(ImageError::invalid(&self.path, message));
         }
         let paths = listing.split_whitespace().filter_map(|word| word.strip_prefix('/'));
         Ok(paths.map(str::to_owned).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A compiler outside the distribution registers its own libgcc, for example in `/opt`.
+    #[test]
+    fn libraries_are_in_the_default_directories_of_the_loader() {
+        let own = Binary::open(&std::env::current_exe().expect("the test's path")).expect("a binary");
+        let libraries = own.libraries().expect("the libraries");
+
+        assert!(
+            libraries.iter().any(|path| path.ends_with("/libc.so.6")),
+            "{libraries:?}"
+        );
+        for path in &libraries {
+            assert!(path.trim_start_matches("usr/").starts_with("lib"), "{path}");
+        }
     }
 }
