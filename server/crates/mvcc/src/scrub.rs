@@ -47,14 +47,19 @@ impl View {
         Ok(ScrubStep { hash, last })
     }
 
-    /// Checks that no record after the last compaction is missing, and that the index knows their keys.
+    /// Checks that no record after the last compaction is missing. Reads no values, and compares nothing with the index.
     ///
     /// # Errors
     /// If the store is damaged.
     pub fn check_history(&self) -> Result<(), MvccError> {
         let floor = self.history_floor();
-        self.scrub_step(floor.next()..=self.revision(), floor, usize::MAX, |_, _| ())
-            .map(drop)
+        let mut previous = ChangePosition::first(floor);
+        for entry in self.state.records_from(ChangePosition::first(floor.next()))? {
+            let position = entry?.0.position;
+            self.check_sequence(previous, position)?;
+            previous = position;
+        }
+        self.check_end(previous, self.revision())
     }
 
     /// Every revision after this one has all its records.
@@ -89,11 +94,16 @@ impl View {
                 visit(at, record);
             }
         }
-        let end = last.min(self.revision());
-        if previous.revision < end {
-            self.check_sequence(previous, ChangePosition::first(end.next()))?;
-        }
+        self.check_end(previous, last.min(self.revision()))?;
         Ok(last)
+    }
+
+    /// Checks that no revision up to `end` is missing after the record at `last`.
+    fn check_end(&self, last: ChangePosition, end: Revision) -> Result<(), MvccError> {
+        if last.revision < end {
+            self.check_sequence(last, ChangePosition::first(end.next()))?;
+        }
+        Ok(())
     }
 
     /// Checks that a record at `position` may directly follow one at `previous`.
