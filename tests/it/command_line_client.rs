@@ -689,6 +689,7 @@ async fn every_tool_prints_json() {
         format!("/bytes_after defrag --data-dir {data}"),
         format!("/hash hashkv --data-dir {data}"),
         format!("/buckets/0/name inspect --data-dir {data} database"),
+        format!("/revision inspect --data-dir {data} revision"),
         format!("/lines/0 inspect --data-dir {data} page 0"),
         format!("/pairs/0/key inspect --data-dir {data} bucket key"),
         format!("/records/0/type inspect --data-dir {data} log"),

@@ -42,6 +42,8 @@ pub(crate) struct Arguments {
 enum InspectCommand {
     /// Show the newest meta page and the buckets with their sizes.
     Database,
+    /// Show the revision of the newest record in the database. Damage in other pages does not matter.
+    Revision,
     /// Show one page of the database.
     Page {
         /// Page number.
@@ -72,6 +74,7 @@ pub(super) fn run(arguments: Arguments) -> Result<String, ToolExit> {
     let paths = host::data_paths(arguments.data_dir.as_deref(), arguments.wal_dir.as_deref())?;
     let report = match arguments.what {
         InspectCommand::Database => database(&paths),
+        InspectCommand::Revision => revision(&paths),
         InspectCommand::Page { number } => page(&paths, PageNumber(number)),
         InspectCommand::Bucket { name, limit } => bucket(&paths, &name, limit),
         InspectCommand::Log { from, limit } => log(&paths, from, limit),
@@ -127,6 +130,15 @@ fn database(paths: &DataDirPaths) -> ReportResult {
         "buckets": buckets,
     });
     Ok(Report { text, json })
+}
+
+fn revision(paths: &DataDirPaths) -> ReportResult {
+    let (committed, _lock) = open_read_only(&RealDisk, &paths.db)?;
+    let revision = mvcc::last_record_revision(&committed)?.0;
+    Ok(Report {
+        text: format!("{revision}\n"),
+        json: json!({ "revision": revision }),
+    })
 }
 
 fn page(paths: &DataDirPaths, number: PageNumber) -> ReportResult {

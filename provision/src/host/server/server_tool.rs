@@ -424,6 +424,15 @@ impl ServerTool {
             .code())
     }
 
+    /// The revision of the newest record in a stopped member's database.
+    ///
+    /// # Errors
+    /// When that record cannot be read, or the tool cannot be run.
+    pub(crate) fn stored_revision(&self, data_dir: &Path, timeout: Duration) -> Result<u64, ToolError> {
+        let child = self.child(timeout).args(["inspect", "--data-dir"]).arg(data_dir);
+        parse_json("holdfast inspect revision", child.arg("revision").run()?.stdout_text())
+    }
+
     /// All members listed in a stopped member's data, including the stopped member itself.
     ///
     /// # Errors

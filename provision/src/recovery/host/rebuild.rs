@@ -286,9 +286,9 @@ impl<'a> Rebuild<'a> {
     fn highest_revision(&self, recovery: &Recovery<'_>) -> u64 {
         let present = self
             .tool
-            .snapshot_status(&self.member.dirs().database(), self.deadline.remaining());
+            .stored_revision(self.member.data_dir(), self.deadline.remaining());
         let saved = highest_saved_revision(&recovery.repository, self.spec.token.as_str());
-        saved.max(present.map_or(0, |status| status.revision))
+        saved.max(present.unwrap_or(0))
     }
 
     /// Records what the new cluster replaces, so that a second restore finds the same backups: this host's previous
