@@ -76,7 +76,9 @@ impl Name {
     fn is_comparable(&self) -> bool {
         match self {
             Name::Dns(domain) => is_domain(domain),
-            Name::Email { local, domain } => local.as_deref().is_some_and(is_dot_atom) && is_domain(domain),
+            Name::Email { local, domain } => {
+                local.as_deref().is_some_and(is_dot_atom) && is_domain(domain) && !domain.contains('@')
+            }
             Name::Uri(host) => is_domain(host) && !host.starts_with('[') && host.parse::<IpAddr>().is_err(),
             // An IPv4-mapped address would evade the constraints for IPv4.
             Name::Ip(address) => {
