@@ -54,11 +54,9 @@ fn backups_and_restores_verify_a_snapshot_in_one_call() {
     assert_eq!(calls(&host, "", &["backup", "create"]), ["snapshot verify"]);
     assert_eq!(calls(&host, "", &["backup", "verify"]), ["snapshot verify"]);
 
-    // The status is that of the old database, whose revision the new cluster must exceed.
     let expected = [
         "snapshot export --position-only",
         "snapshot verify",
-        "snapshot status",
         "snapshot restore",
         "check",
     ];
