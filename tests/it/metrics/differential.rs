@@ -566,7 +566,7 @@ async fn snapshot_transfer() {
             LOG_INDEXES[0],
             LOG_INDEXES[1],
             "etcd_disk_backend_snapshot_duration_seconds",
-            // After a snapshot, etcd adds its peers anew, and may count those that were already active twice.
+            // etcd recreates its peers after a snapshot without decrementing this gauge.
             "etcd_network_active_peers",
         ],
         started: Some(2),
