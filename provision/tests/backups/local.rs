@@ -93,6 +93,31 @@ fn corrupt_backup_fails_drill_and_is_marked_invalid() {
 }
 
 #[test]
+fn snapshot_of_another_backup_fails_verification_despite_matching_sums() {
+    let (_dir, member) = single_member(10, 100);
+    let host = Host::for_member(&member, "");
+    host.backup("create", &[]).expect(0);
+    member.put("key", "later");
+    host.backup("create", &[]).expect(0);
+    let names = host.names();
+    let [older, newer] = [0, 1].map(|index| host.backups().join(&names[index]));
+
+    std::fs::copy(older.join("snapshot.db"), newer.join("snapshot.db")).expect("a copy");
+    let rehash = Command::new("sh")
+        .args([
+            "-ec",
+            r#"sums=$(cut -c 67- SHA256SUMS | xargs sha256sum); echo "$sums" >SHA256SUMS"#,
+        ])
+        .current_dir(&newer)
+        .status();
+    assert!(rehash.expect("sh").success());
+
+    host.backup("verify", &[&names[1]]).expect(9);
+    let cause = std::fs::read_to_string(newer.join("DAMAGED")).expect("the mark");
+    assert!(cause.contains("describes another snapshot"), "{cause}");
+}
+
+#[test]
 fn backup_prefers_a_follower_and_falls_back_to_leader() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut members = cluster(dir.path(), &[]);

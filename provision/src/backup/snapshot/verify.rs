@@ -28,11 +28,8 @@ pub(in crate::backup) enum Damage {
     Missing { name: &'static str },
     #[error("the SHA-256 of {name} is {found}, but {SUMS} has another")]
     Checksum { name: &'static str, found: String },
-    #[error("revision, pairs and hash are {found:?}, but {META} has {recorded:?}")]
-    Content {
-        found: (u64, u64, u32),
-        recorded: (u64, u64, u32),
-    },
+    #[error("{META} describes another snapshot than this one, of revision {revision}")]
+    OtherSnapshot { revision: u64 },
     #[error("{0}")]
     Snapshot(String),
 }
@@ -44,7 +41,7 @@ pub(crate) struct VerifiedBackup {
     pub(crate) content: VerifiedSnapshot,
 }
 
-/// Reads a backup completely, compares every hash, and opens it as a restore would. A damaged backup is marked and no
+/// Reads a backup completely, compares the SHA-256 of each file, and opens it as a restore would. A damaged backup is marked and no
 /// longer counts as verified, until it passes again.
 ///
 /// # Errors
@@ -129,7 +126,7 @@ fn verify_files(
     let verified = verify_snapshot(&path.join(SNAPSHOT), meta, tool, deadline);
     for name in [SNAPSHOT, META, CONFIG] {
         let hashed = match &verified {
-            Ok(Ok(backup)) if name == SNAPSHOT => Ok(backup.content.digests.sha256.clone()),
+            Ok(Ok(backup)) if name == SNAPSHOT => Ok(backup.content.sha256.clone()),
             _ => hash_file(&path.join(name)),
         };
         let found = match hashed {
@@ -150,7 +147,7 @@ fn verify_files(
     verified
 }
 
-/// Opens a snapshot and compares its content with the backup's metadata.
+/// Opens a snapshot and checks that the backup's metadata describes it.
 pub(in crate::backup) fn verify_snapshot(
     snapshot: &Path,
     meta: BackupMeta,
@@ -161,11 +158,11 @@ pub(in crate::backup) fn verify_snapshot(
         Err(error) if error.is_corruption() => return Ok(Err(Damage::Snapshot(error.to_string()))),
         content => content?,
     };
-    let digests = &content.digests;
-    let found = (digests.key_hash.revision, digests.pairs, digests.content_hash);
-    let recorded = (meta.revision, meta.pairs, meta.content_hash);
-    if found != recorded || digests.key_hash != meta.key_hash {
-        return Ok(Err(Damage::Content { found, recorded }));
+
+    // The other hashes in the metadata are those of the same bytes, so they need no passes of their own.
+    let revision = content.revision;
+    if content.sha256 != meta.sha256 || revision != meta.revision {
+        return Ok(Err(Damage::OtherSnapshot { revision }));
     }
     Ok(Ok(VerifiedBackup { meta, content }))
 }
@@ -189,9 +186,9 @@ pub(super) fn digest_snapshot(
     snapshot: &Path,
     deadline: Deadline,
 ) -> Result<SnapshotDigests, BackupError> {
-    match tool.verify_snapshot(snapshot, deadline.remaining()) {
+    match tool.digest_snapshot(snapshot, deadline.remaining()) {
         Err(error) if error.is_usage() => {}
-        verified => return Ok(verified.map_err(classify_tool_error)?.digests),
+        digests => return digests.map_err(classify_tool_error),
     }
 
     // The outgoing server verifies the backup before an upgrade. Releases up to 0.5.0 need three tools for that.

@@ -68,8 +68,9 @@ pub(crate) struct SnapshotDigests {
 /// The output of `holdfast snapshot verify`.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct VerifiedSnapshot {
-    #[serde(flatten)]
-    pub(crate) digests: SnapshotDigests,
+    /// Of the whole file.
+    pub(crate) sha256: Sha256Hex,
+    pub(crate) revision: u64,
     /// The number of keys that exist.
     pub(crate) keys: u64,
     /// The term and the index of the last entry. The term is 0 if it is unknown.
@@ -245,12 +246,17 @@ impl ServerTool {
         self.json(&["snapshot", "status", "--current-keys", "-w", "json"], file, timeout)
     }
 
-    /// Verifies a backup's hash, pages, records and checksums, and hashes and counts its content.
+    /// Verifies a backup's hash, pages, records and checksums, and counts its keys.
     ///
     /// # Errors
     /// When the backup is damaged, or the tool cannot be run.
     pub(crate) fn verify_snapshot(&self, file: &Path, timeout: Duration) -> Result<VerifiedSnapshot, ToolError> {
         self.json(&["snapshot", "verify"], file, timeout)
+    }
+
+    /// Like [`ServerTool::verify_snapshot`], but returns what the metadata of a new backup records.
+    pub(crate) fn digest_snapshot(&self, file: &Path, timeout: Duration) -> Result<SnapshotDigests, ToolError> {
+        self.json(&["snapshot", "verify", "--hashes"], file, timeout)
     }
 
     /// Hashes the keys of a database file or backup, up to the given revision or else up to the newest revision.

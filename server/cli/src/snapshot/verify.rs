@@ -11,12 +11,15 @@ use super::status::{count_keys, hash_buckets};
 use crate::CommandError;
 use crate::check::check_contents;
 
-/// Run the checks of `holdfast check` on a backup, and print its hashes and its position as JSON.
+/// Run the checks of `holdfast check` on a backup, and print its SHA-256 and its position as JSON.
 #[derive(clap::Args)]
 pub(super) struct Arguments {
     /// Backup file.
     #[arg(value_name = "FILE")]
     file: PathBuf,
+    /// Also print the hashes of its buckets and of its keys, which takes two more passes.
+    #[arg(long)]
+    hashes: bool,
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
@@ -26,23 +29,26 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     let (committed, _lock) = open_read_only(&RealDisk, path).map_err(unusable)?;
     let (_, machine) = check_contents(&committed, path)?;
 
-    let (content_hash, pairs) = hash_buckets(&committed)?;
-    let key_hash = machine
-        .view()
-        .hash(None)
-        .map_err(|error| CommandError::data(format!("{} is damaged: {error}", path.display())))?;
-    let summary = json!({
+    let mut summary = json!({
         "sha256": hex::encode(sha256),
-        "pairs": pairs,
-        "content_hash": content_hash,
-        "key_hash": {
-            "hash": key_hash.hash,
-            "revision": key_hash.revision.0,
-            "compact_revision": key_hash.compact_revision.map_or(-1, |revision| revision.0),
-        },
+        "revision": machine.view().revision().0,
         "keys": count_keys(&machine),
         "term": machine.applied().term,
         "index": machine.applied().index,
     });
+    if arguments.hashes {
+        let (content_hash, pairs) = hash_buckets(&committed)?;
+        let key_hash = machine
+            .view()
+            .hash(None)
+            .map_err(|error| CommandError::data(format!("{} is damaged: {error}", path.display())))?;
+        summary["pairs"] = pairs.into();
+        summary["content_hash"] = content_hash.into();
+        summary["key_hash"] = json!({
+            "hash": key_hash.hash,
+            "revision": key_hash.revision.0,
+            "compact_revision": key_hash.compact_revision.map_or(-1, |revision| revision.0),
+        });
+    }
     Ok(format!("{summary}\n"))
 }
