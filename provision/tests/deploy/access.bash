@@ -2,6 +2,15 @@
 # The scenarios of deploy/chains about clients, expiry and the withdrawal of access. The operator's machine also
 # runs the application web, with its files in /srv/web.
 
+chain access \
+    clients_get_their_access \
+    "deleted_configuration_is_restored_with_its_ca clients_get_their_access" \
+    "no_old_credential_survives_the_remedy_for_a_leak clients_get_their_access" \
+    "removed_client_and_host_lose_their_access clients_get_their_access"
+chain years \
+    two_years_pass_without_a_manual_step \
+    "expired_members_are_repaired two_years_pass_without_a_manual_step"
+
 deploy_with_clients() {
     write_file_with_names
     cat >>"$HOME_DIR/cluster.toml" <<'CONFIG'

@@ -1,6 +1,15 @@
 # shellcheck shell=bash
 # The scenarios of deploy/chains about what a plan foresees, and about the drift that it finds.
 
+chain drift \
+    plan_of_new_hosts_writes_nothing_and_names_what_it_leaves_out \
+    "strict_plan_names_each_drift_and_its_remedy plan_of_new_hosts_writes_nothing_and_names_what_it_leaves_out" \
+    "strict_plan_has_one_code_for_what_a_deployment_refuses plan_of_new_hosts_writes_nothing_and_names_what_it_leaves_out" \
+    "drop_in_of_a_package_and_a_reboot_are_no_drift plan_of_new_hosts_writes_nothing_and_names_what_it_leaves_out" \
+    "plan_refuses_what_the_deployment_refuses plan_of_new_hosts_writes_nothing_and_names_what_it_leaves_out" \
+    "plan_refuses_a_version_that_was_rolled_back plan_of_new_hosts_writes_nothing_and_names_what_it_leaves_out" \
+    "quota_in_force_blocks_neither_a_change_nor_a_repair plan_of_new_hosts_writes_nothing_and_names_what_it_leaves_out"
+
 PLAN="provision deploy cluster.toml --plan"
 UNITS=/etc/systemd/system
 

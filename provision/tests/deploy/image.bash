@@ -1,6 +1,11 @@
 # shellcheck shell=bash
 # The scenarios of deploy/chains in which the hosts come from an image with its own settings, and boot with seeds.
 
+chain image \
+    seeds_and_deploy_keep_the_baked_settings \
+    "file_overrides_a_baked_setting_until_it_is_removed seeds_and_deploy_keep_the_baked_settings" \
+    "plan_says_how_a_host_without_the_image_would_differ seeds_and_deploy_keep_the_baked_settings"
+
 # The settings of the cluster image, and some that `deploy` would take for a loss or an empty host if it did not know them.
 IMAGE_SETTINGS=(
     'cluster.mode = "unset"' 'tls.mode = "cluster-ca"'

@@ -2,6 +2,12 @@
 # The scenarios of deploy/chains that compare the whole output of each command with a file in snapshots/.
 # UPDATE_GOLDEN=1 writes those files instead.
 
+chain journeys \
+    journey_creates_cluster \
+    "journey_changes_cluster journey_creates_cluster" \
+    "journey_replaces_ca journey_changes_cluster" \
+    "journey_recovers_cluster journey_replaces_ca"
+
 # record CODE COMMAND-LINE: adds the command to the transcript. Progress and the warnings about this machine are left out,
 # and so are the rows that depend on when the archiver has run.
 record() {

@@ -2,6 +2,14 @@
 # The scenarios of deploy/chains in which hosts lose their data, go back in time, or return. The plain losses of one, two
 # and all hosts are rows of incidents/table.
 
+chain returns \
+    cluster_with_archive_serves_a_writer \
+    "member_recovers_on_its_own_host cluster_with_archive_serves_a_writer" \
+    "running_cluster_is_rolled_back cluster_with_archive_serves_a_writer" \
+    "former_members_return_as_a_second_cluster cluster_with_archive_serves_a_writer" \
+    "reinstalled_host_joins_while_another_is_missing cluster_with_archive_serves_a_writer" \
+    "single_host_loses_its_disk cluster_with_archive_serves_a_writer"
+
 # follow_status WORDS [DIR]: the diagnosis must have the words. Its command runs on a terminal, and may ask one question.
 follow_status() {
     local command

@@ -1,6 +1,16 @@
 # shellcheck shell=bash
 # The scenarios of deploy/chains about a running cluster: mistakes in its file, and everyday operations.
 
+chain operations \
+    obstacles_to_the_package_are_named \
+    "status_meets_a_host_that_hangs obstacles_to_the_package_are_named" \
+    "operations_need_no_login obstacles_to_the_package_are_named" \
+    "mistakes_do_not_hurt_the_cluster obstacles_to_the_package_are_named" \
+    "status_gives_up_on_the_host_that_hangs status_meets_a_host_that_hangs" \
+    "teardown_with_a_host_down_saves_every_write obstacles_to_the_package_are_named" \
+    "removed_hosts_keep_no_secrets_of_the_bucket teardown_with_a_host_down_saves_every_write" \
+    "teardown_of_a_single_member_saves_every_write removed_hosts_keep_no_secrets_of_the_bucket"
+
 # deploy_with_line CODE WORDS LINE: deploys with one more setting for all hosts, and removes it from the file again.
 deploy_with_line() {
     edit "1i $3"
@@ -27,17 +37,6 @@ obstacles_to_the_package_are_named() {
     rm "$CLIENT_PKI/client.crt"
     operate 0 "Issued new client certificates" "provision deploy cluster.toml"
     start_writer
-}
-
-client_certificate_is_issued_without_a_login() {
-    local issue="provision pki issue --cluster cluster.toml --out issued --role client --common-name root --validity 30d"
-    operate 3 "requires the name of the client's user" "${issue/--common-name root/}"
-    operate 0 "client is valid until" "$issue"
-    operate 0 world "holdfast get hello --endpoints https://$NETWORK.2:2379 --command-timeout=${STATE_SECONDS}s \
-        --dial-timeout=${STATE_SECONDS}s --cacert issued/ca.crt --cert issued/client.crt --key issued/client.key"
-    operate 0 "" '[ -z "$(find issued -perm /077 -not -name .gitignore)" ]'
-    operate 3 "already exists" "$issue"
-    expect 2 "" db-1 sh -c 'ls -d /run/provision/client.*'
 }
 
 mistakes_do_not_hurt_the_cluster() {

@@ -2,6 +2,13 @@
 # The scenarios of deploy/chains that run the files and the jobs of docs/guides/teams.md. Developers commit in repository/.
 # Each job has a fresh clone. The jobs that only read run as the user admin, whose key gives no other access.
 
+chain pipeline \
+    jobs_create_both_environments_without_keys \
+    "change_and_its_revert_need_no_flag jobs_create_both_environments_without_keys" \
+    "old_job_that_is_run_again_is_refused change_and_its_revert_need_no_flag" \
+    "new_host_and_application_give_the_job_no_keys jobs_create_both_environments_without_keys" \
+    "advice_on_a_deployed_host_names_the_file jobs_create_both_environments_without_keys"
+
 # guide_block KIND NAME: the block after `<!-- KIND: NAME -->`.
 guide_block() {
     sed -n "\|^<!-- $1: $2 -->\$|,/^\`\`\`\$/{/^[<\`]/d;p}" "$TOP/docs/guides/teams.md" | grep '' || fail "the guide has no $1 $2"

@@ -1,6 +1,13 @@
 # shellcheck shell=bash
 # The scenarios of deploy/chains for the read-only login. The user admin of the operator's machine has only that login's key.
 
+chain read-only \
+    deployment_creates_the_read_only_login \
+    "read_only_plan_agrees_with_the_full_one deployment_creates_the_read_only_login" \
+    "read_only_plan_says_what_it_cannot_check deployment_creates_the_read_only_login" \
+    "read_only_login_changes_nothing_and_reads_no_secret deployment_creates_the_read_only_login" \
+    "read_only_login_survives_a_reboot_and_can_be_revoked deployment_creates_the_read_only_login"
+
 CANARY=canary-4711
 
 # read_only CODE WORDS COMMAND-LINE: like operate, in that user's home directory.

@@ -1,6 +1,8 @@
 # shellcheck shell=bash
 # The scenarios of deploy/chains that run the README's blocks for a host and for a cluster.
 
+chain readme readme_bootstraps_and_manages_a_host readme_creates_cluster
+
 readme_block() {
     "$TOP/tests/tools/block-commands" "$TOP/README.md" "$1"
 }

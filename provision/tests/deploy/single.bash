@@ -2,6 +2,16 @@
 # The scenarios of deploy/chains in which db-1 begins as a single host, as in docs/guides/hosts.md, with addresses instead
 # of DNS names. The operator's machine also runs the application web, with its files in /srv/web.
 
+chain single \
+    single_host_serves_an_application \
+    "second_application_and_archive_are_added single_host_serves_an_application" \
+    "harmful_changes_are_refused_on_the_host second_application_and_archive_are_added" \
+    "consent_allows_only_the_named_loss second_application_and_archive_are_added" \
+    "tls_is_turned_off_and_on_again second_application_and_archive_are_added" \
+    "harmful_changes_are_refused_by_deploy second_application_and_archive_are_added" \
+    "single_host_grows_to_three single_host_serves_an_application" \
+    "patroni_fails_over_with_the_files_of_its_table single_host_grows_to_three"
+
 HOST_FILE=/etc/holdfast/provision.toml
 
 # Changes as sed scripts, which fit both the host's file and the cluster's file.

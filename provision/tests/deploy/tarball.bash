@@ -2,6 +2,15 @@
 # The scenarios of deploy/chains about the tarball. Only db-3 has dpkg and apt; the operator has neither. db-1 and
 # db-2 run firewalld, as Enterprise Linux does.
 
+chain tarball \
+    unsuitable_packages_and_hosts_are_refused \
+    "mixed_cluster_is_created_behind_firewalld unsuitable_packages_and_hosts_are_refused" \
+    "tarball_goes_back_despite_a_full_disk mixed_cluster_is_created_behind_firewalld" \
+    "killed_upgrade_from_the_tarball_is_completed tarball_goes_back_despite_a_full_disk" \
+    "lost_host_gets_the_tarball_of_another mixed_cluster_is_created_behind_firewalld" \
+    "debian_package_takes_over_from_the_tarball lost_host_gets_the_tarball_of_another" \
+    "advice_of_teardown_removes_the_tarball mixed_cluster_is_created_behind_firewalld"
+
 OBSOLETE_FILE=share/doc/holdfast/obsolete
 UNFINISHED=/usr/lib/holdfast/tarball.unfinished
 

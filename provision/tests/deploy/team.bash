@@ -2,6 +2,16 @@
 # The scenarios of deploy/chains in which two operators and a CI job share a cluster. The first operator works in
 # the home directory, the colleague in colleague/, and the job in a new job/ each time.
 
+chain team \
+    colleague_and_job_need_only_the_file \
+    "stale_file_takes_nothing_away colleague_and_job_need_only_the_file" \
+    "rebuilt_host_gets_the_secrets_of_the_bucket_from_another stale_file_takes_nothing_away" \
+    "lost_ca_is_replaced_while_the_cluster_serves stale_file_takes_nothing_away" \
+    "advice_for_a_damaged_member_works stale_file_takes_nothing_away" \
+    "total_loss_brings_back_the_data_and_the_current_ca lost_ca_is_replaced_while_the_cluster_serves" \
+    "restore_that_a_colleague_has_finished_is_not_repeated total_loss_brings_back_the_data_and_the_current_ca" \
+    "revocation_outlives_all_hosts_and_an_earlier_backup total_loss_brings_back_the_data_and_the_current_ca"
+
 # check_out DIR [FILE...]: a fresh checkout, which has the first operator's cluster.toml and no secrets.
 check_out() {
     local directory=$HOME_DIR/$1
