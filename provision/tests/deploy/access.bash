@@ -44,7 +44,7 @@ with_files() {
 
 clients_get_their_access() {
     deploy_with_clients
-    start_writer
+    start_writer_as_root
     with_files /srv/web 0 OK "holdfast put /web/a 1"
     with_files /srv/web 0 "" "holdfast get /shared/a"
     with_files /srv/web 1 "permission denied" "holdfast put /shared/a 1"

@@ -28,10 +28,6 @@ set_key() {
     edit -e '/ # set_key$/d' -e "1a $1 # set_key"
 }
 
-set_quota() {
-    edit "s/^\(# \)\?quota = .*/quota = \"$1\"/"
-}
-
 # remove_drift: runs the remedies that the JSON result names. A pending step may come from the drift itself.
 remove_drift() {
     local host command

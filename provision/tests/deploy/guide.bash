@@ -38,7 +38,7 @@ guide_creates_cluster() {
             prefix="$line && "
             install -m 0755 "$ETCD_DIR/etcdctl" "$WORK/operator/usr/bin/etcdctl"
             operate 0 "Status: true" "${prefix}etcdctl auth status --command-timeout=${STATE_SECONDS}s"
-            start_writer
+            start_writer_as_root
             ;;
         "provision status"*)
             said "3 of 3 members serving"

@@ -51,7 +51,7 @@ journey_creates_cluster() {
 
 journey_changes_cluster() {
     lead_from db-1
-    edit 's/^\(# \)\?quota = .*/quota = "1GiB"/'
+    set_quota 1GiB
     record 4 "provision deploy cluster.toml --plan"
     record 0 "provision deploy cluster.toml"
     cp "$HOME_DIR/cluster.toml" "$HOME_DIR/whole.toml"

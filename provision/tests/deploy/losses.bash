@@ -19,14 +19,9 @@ follow_status() {
     [ "$(grep -o "Type the cluster's name" "$HOME_DIR/${2:-.}/stderr" | wc -l)" -le 1 ] || fail "$command asked twice"
 }
 
-wait_for_writes() {
-    wait_for enough operator sh -c "[ \$(wc -l </root/acknowledged) -ge $(($(wc -l <"$HOME_DIR/acknowledged") + 6)) ] && echo enough"
-}
-
-# wait_until_archived NODE: waits until the archive has the writes so far, and lists those in $WORK/safe.
+# wait_until_archived NODE: waits until the archive has the writes so far.
 wait_until_archived() {
     local second
-    cp "$HOME_DIR/acknowledged" "$WORK/safe"
     second=$(date +%s)
     STATE_SECONDS=$COMMAND_SECONDS wait_for archived "$1" sh -c \
         "[ \$(date +%s -d \"\$(provision status | sed -n 's/.* to \(.*\) can be restored/\1/p')\") -gt $second ] && echo archived"
@@ -35,15 +30,14 @@ wait_until_archived() {
 cluster_with_archive_serves_a_writer() {
     write_file_with_bucket /etc/holdfast/s3.keys
     edit 's/^remote = .*/&\narchive = { interval = "2s" }/'
-    : >"$HOME_DIR/acknowledged"
     deploy_and_start_writer
-    CLUSTER_NAME=$(sed -n 's/^token = "\(.*\)".*/\1/p' "$HOME_DIR/cluster.toml")
+    CLUSTER_NAME=$(cluster_name)
     wait_for_writes
 }
 
 running_cluster_is_rolled_back() {
     local second
-    verify_writes
+    finish_writes
     expect 0 OK db-2 holdfast put state good
     sleep 1
     second=$(date +%s)
@@ -66,7 +60,7 @@ running_cluster_is_rolled_back() {
 
 former_members_return_as_a_second_cluster() {
     local recover="provision recover --cluster cluster.toml --confirm $CLUSTER_NAME"
-    verify_writes
+    finish_writes
 
     # The recovery waits until the archive's next segment is overdue, which takes a minute longer if the cluster was idle.
     expect 0 OK db-1 holdfast put side common
@@ -96,7 +90,7 @@ former_members_return_as_a_second_cluster() {
 
 reinstalled_host_joins_while_another_is_missing() {
     local recover="provision recover --cluster cluster.toml --confirm $CLUSTER_NAME"
-    verify_writes
+    finish_writes
     discard db-1
     reinstall db-3
     operate 7 "Still missing: db-1" "$recover"
@@ -141,7 +135,8 @@ single_host_loses_its_disk() {
     echo 'for n in $(seq 9999); do holdfast put /load/$n x && echo /load/$n >>/root/acknowledged; sleep 0.5; done' >"$WORK/db-4/root/writer"
     on db-4 systemd-run --quiet --unit=writer sh /root/writer
     wait_for /load/12 db-4 cat /root/acknowledged
-    HOME_DIR=$WORK/db-4/root wait_until_archived db-4
+    cp "$WORK/db-4/root/acknowledged" "$WORK/safe"
+    wait_until_archived db-4
 
     on db-4 sh -c 'systemctl kill --signal=KILL holdfast-archive holdfast; rm -r /var/lib/holdfast/member'
     wait_for_state failed db-4 holdfast

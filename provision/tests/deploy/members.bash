@@ -30,7 +30,7 @@ creation_resumes_after_interruptions() {
 
 setting_and_version_roll_leader_last() {
     local leader node sum
-    edit 's/^\(# \)\?quota = .*/quota = "1GiB"/'
+    set_quota 1GiB
     edit 's/^quota = .*/&\nsnapshot_count = 20000/'
     leader=$(leader_name)
     operate 0 "is healthy" "provision deploy cluster.toml"

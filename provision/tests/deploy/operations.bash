@@ -36,7 +36,7 @@ obstacles_to_the_package_are_named() {
 
     rm "$CLIENT_PKI/client.crt"
     operate 0 "Issued new client certificates" "provision deploy cluster.toml"
-    start_writer
+    start_writer_as_root
 }
 
 mistakes_do_not_hurt_the_cluster() {

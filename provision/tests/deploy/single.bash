@@ -33,9 +33,8 @@ HARMFUL_CHANGES=(
 single_host_serves_an_application() {
     local before
     NODES=(db-1)
-    cp "$HOME_DIR"/holdfast_*.deb "$WORK/db-1/root/holdfast.deb"
     install -m 0755 "$ETCD_DIR/etcdctl" "$WORK/operator/usr/bin/etcdctl"
-    expect 0 "" db-1 dpkg --install /root/holdfast.deb
+    install_package db-1
     printf '%s\n' "preflight.skip = $(skipped_checks)" '[[clients]]' 'name = "web"' 'write = ["/web/"]' >"$WORK/db-1$HOST_FILE"
     expect 0 "Clients connect to https://$NETWORK.1:2379"$'\nApplications have their files in /etc/holdfast/clients/web' \
         db-1 provision bootstrap
@@ -198,13 +197,13 @@ single_host_grows_to_three() {
     local node
     import_single_host
     start_writer_with /srv/web /web/load/
-    wait_for /web/load/2 operator cat /root/acknowledged
+    wait_for_writes
     add_host db-2 "$(address db-2)"
     add_host db-3 "$(address db-3)"
     operate 0 "is healthy" "provision deploy cluster.toml"
     NODES=(db-1 db-2 db-3)
     expect 0 "3 of 3 voting members are healthy" db-3 provision members
-    verify_writes
+    finish_writes
     web_has_only_its_prefix
 
     run_timer operator "$WEB_TIMER"

@@ -154,7 +154,7 @@ SCRIPT
 
 # The colleague has no package. The only Debian package is lost with db-3, which therefore gets the tarball too.
 lost_host_gets_the_tarball_of_another() {
-    CLUSTER_NAME=$(sed -n 's/^token = "\(.*\)".*/\1/p' "$HOME_DIR/cluster.toml")
+    CLUSTER_NAME=$(cluster_name)
     check_out colleague
     reinstall db-3
     follow_status "db-3 has no data" colleague
@@ -175,8 +175,8 @@ debian_package_takes_over_from_the_tarball() {
 
 advice_of_teardown_removes_the_tarball() {
     local left
-    verify_writes
-    CLUSTER_NAME=$(sed -n 's/^token = "\(.*\)".*/\1/p' "$HOME_DIR/cluster.toml")
+    finish_writes
+    CLUSTER_NAME=$(cluster_name)
     expect 3 usage db-1 /usr/lib/holdfast/uninstall --help
     operate 0 "run /usr/lib/holdfast/uninstall on" "provision teardown cluster.toml --confirm $CLUSTER_NAME --no-backup"
     expect 0 "/var/lib/holdfast was kept" db-1 /usr/lib/holdfast/uninstall

@@ -114,7 +114,7 @@ advice_for_a_damaged_member_works() {
 total_loss_brings_back_the_data_and_the_current_ca() {
     local restore="provision deploy cluster.toml --restore latest"
     expect 0 OK db-2 holdfast put precious kept
-    verify_writes
+    finish_writes
     expect 0 "" "$(leader_name)" systemctl stop holdfast-archive
     reinstall "${NODES[@]}"
 
@@ -135,8 +135,7 @@ total_loss_brings_back_the_data_and_the_current_ca() {
     expect 0 kept db-3 holdfast get since-the-restore
     with_files /srv/web 0 OK "holdfast put /web/restored 1"
     expect 0 "3 of 3 voting members are healthy" db-2 provision members
-    rm "$HOME_DIR/stop"
-    verify_writes
+    expect_all_writes local_client
 }
 
 restore_that_a_colleague_has_finished_is_not_repeated() {

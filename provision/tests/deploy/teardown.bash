@@ -3,13 +3,12 @@
 # last_backup_has_all_writes: stops the writer, and looks for its keys in the newest backup of any host.
 last_backup_has_all_writes() {
     local newest lost
-    touch "$HOME_DIR/stop"
-    wait_for_state inactive operator writer
+    stop_writer
     newest=$(find "$WORK"/db-*/var/backups/holdfast -maxdepth 1 -name 'holdfast-*' -printf '%f %p\n' | sort | tail -n 1)
-    lost=$(comm -23 <(sort -u "$HOME_DIR/acknowledged") <(grep -aoE '/load/[0-9]+' "${newest#* }/snapshot.db" | sort -u))
+    lost=$(grep -aoE '/load/[0-9]+/[0-9]+' "${newest#* }/snapshot.db" | lost_writes)
     [ -z "$lost" ] || fail "the last backup lacks acknowledged keys: $lost"
     compgen -G "$WORK/operator/srv/s3/backups/*/${newest%% *}/SHA256SUMS" >/dev/null || fail "the bucket lacks $newest"
-    ok "the last backup has the $(wc -l <"$HOME_DIR/acknowledged") acknowledged writes"
+    ok "the last backup has the $(wc -l <"$WORK/acknowledged") acknowledged writes"
 }
 
 write_file_with_encrypted_bucket() {
@@ -23,9 +22,9 @@ write_file_with_encrypted_bucket() {
 
 teardown_with_a_host_down_saves_every_write() {
     local teardown
-    CLUSTER_NAME=$(sed -n 's/^token = "\(.*\)".*/\1/p' "$HOME_DIR/cluster.toml")
+    CLUSTER_NAME=$(cluster_name)
     teardown="provision teardown --cluster cluster.toml --confirm $CLUSTER_NAME"
-    wait_for /load/2 operator cat /root/acknowledged
+    wait_for_writes
 
     # Members that the operator cannot reach would keep acknowledging writes.
     in_network operator ip route add unreachable "$(address db-3)"
@@ -77,24 +76,21 @@ removed_hosts_keep_no_secrets_of_the_bucket() {
 }
 
 teardown_of_a_single_member_saves_every_write() {
-    rm "$HOME_DIR"/{stop,acknowledged}
-    sed -i 's/number = 0/number = 100000/' "$HOME_DIR/writer"
-    on operator systemd-run --quiet --unit=writer bash /root/writer cluster.secrets/client /load/
-    wait_for /load/100002 operator cat /root/acknowledged
+    start_writer_as_root
+    wait_for_writes
     operate 0 "made a last backup" "provision teardown cluster.toml --confirm $CLUSTER_NAME"
     last_backup_has_all_writes
 
     cp "$WORK/db-1/etc/credstore/key" "$HOME_DIR/backup.key"
     reinstall db-1
     operate 0 "is restored" "provision deploy cluster.toml --restore latest"
-    rm "$HOME_DIR/stop"
-    verify_writes
+    expect_all_writes local_client
 }
 
 teardown_without_a_bucket_can_be_repeated() {
     local name
-    verify_writes
-    name=$(sed -n 's/^token = "\([^"]*\)".*/\1/p' "$HOME_DIR/cluster.toml")
+    finish_writes
+    name=$(cluster_name)
     operate 0 "made a last backup" "provision teardown cluster.toml --confirm $name"
     operate 6 "the server is stopped on db-1, db-2 and db-3" "provision status --cluster cluster.toml"
     operate 0 "made a last backup" "provision teardown cluster.toml --confirm $name"

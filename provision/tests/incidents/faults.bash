@@ -5,14 +5,6 @@ DROP_IN=/etc/systemd/system/holdfast.service.d/tuning.conf
 LAYER=/etc/holdfast/provision.d/site.toml
 PKI=/etc/holdfast/pki
 
-# on_all COMMAND...
-on_all() {
-    local node
-    for node in "${NODES[@]}"; do
-        on "$node" "$@"
-    done
-}
-
 # ---- The server
 
 # stop_server NODE...

@@ -206,7 +206,7 @@ cause_loss() {
 
     if [[ $kind != backup_disk && ${#targets[@]} == "${#NODES[@]}" ]]; then
         # Each key begins with the time of its write.
-        awk -F '[/-]' -v limit=$((lost_at - INTERVAL_SECONDS - MARGIN_SECONDS)) '$3 < limit' "$WORK/acknowledged" >"$WORK/older"
+        awk -F / -v limit=$((lost_at - INTERVAL_SECONDS - MARGIN_SECONDS)) '$3 < limit' "$WORK/acknowledged" >"$WORK/older"
         mv "$WORK/older" "$WORK/acknowledged"
     fi
     has_acknowledged 1 || fail "the writer has no write that must survive"

@@ -1,4 +1,4 @@
-# The hosts of the incidents, to be sourced: their creation, snapshots and reset, the writer, and `status`.
+# The hosts of the incidents, to be sourced: their creation, snapshots and reset.
 #
 # The cluster is deployed to db-1, db-2 and db-3, with addresses instead of DNS names, because a changed address is one
 # of the faults. The single host is bootstrapped, and is called db-3, so that one row fits both. Both have mutual TLS,
@@ -12,10 +12,7 @@ DATA=/var/lib/holdfast
 # Small, so that rows fill them quickly.
 DISK_SIZE=1g
 QUOTA=32MiB
-# A recovery of three hosts is the longest advised command.
-ADVICE_SECONDS=${ADVICE_SECONDS:-300}
 NODES=()
-WRITER=
 # The setting `clients`.
 CLIENTS=
 # The setting `backup.archive`.
@@ -29,15 +26,8 @@ make_lab() {
     make_work_dir
     make_ssh_template
     make_network db-{1..4}
-    trap remove_lab EXIT
     make_operator
     make_bucket
-}
-
-remove_lab() {
-    stop_writer
-    kill "$NAME_SERVER" || true
-    clean_up
 }
 
 adapt_tree() {
@@ -47,25 +37,6 @@ adapt_tree() {
 mount_data_disk() {
     mkdir -p "$WORK/$1$DATA"
     mount -t tmpfs -o "size=$DISK_SIZE,mode=0700" tmpfs "$WORK/$1$DATA"
-}
-
-# power_cut NODE...
-power_cut() {
-    local node
-    for node; do
-        [ -z "${NSPAWN[$node]:-}" ] || kill_container "$node"
-    done
-}
-
-# power_on NODE...: waits only for sshd, because the boot may wait for a quorum, or end with a failed unit.
-power_on() {
-    local node
-    for node; do
-        boot_without_quorum "$node"
-    done
-    for node; do
-        wait_for_state active "$node" ssh
-    done
 }
 
 # destroy NODE...
@@ -121,9 +92,7 @@ SETTINGS
 
 install_single_host() {
     reinstall db-3
-    ln "$HOME_DIR"/holdfast_*.deb "$WORK/db-3/root/holdfast.deb"
-    expect 0 "" db-3 dpkg --install /root/holdfast.deb
-    rm "$WORK/db-3/root/holdfast.deb"
+    install_package db-3
     install -D -m 0600 "$HOME_DIR/s3.keys" "$WORK/db-3/etc/credstore/s3"
     single_host_settings >"$WORK/db-3/etc/holdfast/provision.toml"
 }
@@ -235,153 +204,7 @@ reset_hosts() {
     wait_until_healthy
 }
 
-# ---- The writer
-
-# client NODE ARGUMENT...: runs holdfast outside the hosts, against that member.
-client() {
-    STATE_SECONDS=${REQUEST_SECONDS:-30} as_client "https://$(address "$1"):2379" "$HOLDFAST" "${@:2}"
-}
-
-# Writes through each member in turn, so that both sides of a split get writes.
-start_writer() {
-    rm -f "$WORK"/writer.*
-    touch "$WORK/writer.runs"
-    (
-        for ((number = 0; ; number++)); do
-            [ -e "$WORK/writer.runs" ] || break
-            key=/load/$EPOCHSECONDS-$number
-            if [ -e "$WORK/writer.pause" ]; then
-                touch "$WORK/writer.paused"
-            elif REQUEST_SECONDS=2 client "${NODES[number % ${#NODES[@]}]}" put "$key" x >"$WORK/writer.log" 2>&1; then
-                echo "$key" >>"$WORK/acknowledged"
-            fi
-            sleep 0.5
-        done
-    ) &
-    WRITER=$!
-}
-
-stop_writer() {
-    rm -f "$WORK/writer.runs"
-    [ -z "$WRITER" ] || wait "$WRITER" || true
-    WRITER=
-}
-
-pause_writer() {
-    touch "$WORK/writer.pause"
-    wait_until test -e "$WORK/writer.paused"
-}
-
-resume_writer() {
-    rm "$WORK"/writer.pause{,d}
-}
-
-# wait_until COMMAND...
-wait_until() {
-    local deadline=$((SECONDS + STATE_SECONDS))
-    until "$@"; do
-        [ "$SECONDS" -lt "$deadline" ] || fail "this never held: $*"
-        sleep 0.2
-    done
-}
-
-has_acknowledged() {
-    [ "$(wc -l <"$WORK/acknowledged")" -ge "$1" ]
-}
-
-# wait_for_writes [COUNT]
-wait_for_writes() {
-    wait_until has_acknowledged $(($(wc -l <"$WORK/acknowledged") + ${1:-2}))
-}
-
-# Every member must have all writes that were acknowledged since the last reset.
+# The name that incidents/upgrade uses.
 verify_writes() {
-    local node expected keys lost
-    expected=$(sort "$WORK/acknowledged")
-    for node in "${NODES[@]}"; do
-        keys=$(client "$node" get --prefix --keys-only /load/ | sort) || fail "$node serves no client"
-        lost=$(comm -23 <(echo "$expected") <(echo "$keys"))
-        [ -z "$lost" ] || fail "$node lacks $(wc -l <<<"$lost") of $(wc -l <<<"$expected") acknowledged writes," \
-            "first ${lost%%$'\n'*}"
-    done
-    ok "every member has the $(wc -l <<<"$expected") acknowledged writes"
-}
-
-# ---- Status
-
-# read_status VIEW: runs `status` on that host, or with --cluster on the operator's machine.
-# shellcheck disable=SC2034 # EXIT_CODE is for the callers.
-read_status() {
-    local command=(provision status)
-    [ "$1" != operator ] || command=(env --chdir=/root provision status --cluster cluster.toml)
-    VIEW=$1 EXIT_CODE=0
-    OUTPUT=$(on "$VIEW" "${command[@]}" 2>"$WORK/status.stderr") || EXIT_CODE=$?
-    HEADLINE=$(sed '/^\.\.\. /d' <<<"$OUTPUT" | sed -n 1p)
-    ADVICE=$(sed '/^\.\.\. /d' <<<"$OUTPUT" | sed -n '2{/^Next/p}')
-    OUTPUT+=$'\n'$(<"$WORK/status.stderr")
-}
-
-print_status() {
-    echo "$VIEW> $HEADLINE"
-    [ -z "$ADVICE" ] || echo "$VIEW> $ADVICE"
-}
-
-# matches TEXT PATTERNS: the table describes their form.
-matches() {
-    local pattern
-    while read -r pattern; do
-        if [[ $pattern == '!'* ]]; then
-            ! grep -qiE -- "${pattern#!}" <<<"$1" || return 1
-        else
-            grep -qiE -- "$pattern" <<<"$1" || return 1
-        fi
-    done <<<"${2// & /$'\n'}"
-}
-
-headline_matches() {
-    matches "$HEADLINE" "$1"
-}
-
-# wait_for_status VIEW SECONDS CONDITION...
-wait_for_status() {
-    local deadline=$((SECONDS + $2))
-    read_status "$1"
-    until "${@:3}" || [ "$SECONDS" -ge "$deadline" ]; do
-        sleep 2
-        read_status "$1"
-    done
-    print_status
-    "${@:3}"
-}
-
-# wait_for_headline VIEW PATTERNS SECONDS
-wait_for_headline() {
-    wait_for_status "$1" "$3" headline_matches "$2"
-}
-
-wait_until_healthy() {
-    wait_for_headline "$WHOLE_VIEW" ^Healthy: "$STATE_SECONDS" || fail "the hosts are not healthy:"$'\n'"$OUTPUT"
-}
-
-# ---- Advice
-
-# Runs COMMAND on all hosts in RUN_ON at once, because a start waits for a quorum. It gets a terminal, and the consent to
-# one question. The output and the exit code are in $WORK/NODE.advised.
-# shellcheck disable=SC2153 # The caller sets COMMAND.
-run_on_terminal() {
-    local node pids=() answer=$CLUSTER_NAME COMMAND_SECONDS=$ADVICE_SECONDS
-    [[ $COMMAND != "provision replace"* ]] || answer=y
-    for node in "${RUN_ON[@]}"; do
-        [ -n "${LEADER[$node]:-}" ] || fail "the advice is for $node, which is down"
-        on "$node" sh -c 'cd /root && set -a && { [ ! -e /etc/sudo.env ] || . /etc/sudo.env; }
-            echo "$0" | NO_COLOR=1 SYSTEMD_PAGER=cat script --quiet --return --command "$1" /dev/null
-            echo "exit code $?"; cat stderr' "$answer" "{ $COMMAND; } 2>stderr" >"$WORK/$node.advised" 2>&1 &
-        pids+=($!)
-    done
-    wait "${pids[@]}" || true
-
-    for node in "${RUN_ON[@]}"; do
-        echo "$node\$ $COMMAND"
-        sed 's/\r$//; s/^/    /' "$WORK/$node.advised"
-    done
+    expect_all_writes
 }

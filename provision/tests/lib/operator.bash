@@ -2,6 +2,8 @@
 
 # shellcheck source=provision/tests/lib/cluster.bash
 . "$(dirname "${BASH_SOURCE[0]}")/cluster.bash"
+# shellcheck source=provision/tests/lib/judge.bash
+. "$(dirname "${BASH_SOURCE[0]}")/judge.bash"
 
 NETWORK=10.0.0
 
@@ -23,6 +25,10 @@ address() {
     operator) echo "$NETWORK.100" ;;
     *) echo "$NETWORK.$([ ! -e "$WORK/$1/moved" ] || echo 1)${1#db-}" ;;
     esac
+}
+
+client_url() {
+    echo "https://$(address "$1"):2379"
 }
 
 # The operator's machine has the package installed, its file in the home directory, and no privileges on the hosts
@@ -68,6 +74,25 @@ reinstall() {
     boot_all "$@"
 }
 
+# install_package NODE: the operator's, with dpkg.
+install_package() {
+    ln -f "$HOME_DIR"/holdfast_*.deb "$WORK/$1/root/holdfast.deb"
+    expect 0 "" "$1" dpkg --install /root/holdfast.deb
+    rm "$WORK/$1/root/holdfast.deb"
+}
+
+# start_writer_with DIR PREFIX: writes from the operator's machine, with the settings that DIR has at that moment.
+start_writer_with() {
+    WRITER_PREFIX=$2
+    start_writer write_from_operator "$1"
+    ln -f "$WORK/acknowledged" "$HOME_DIR/acknowledged"
+}
+
+# write_from_operator DIR KEY: starts fewer processes than `on`. The client has its own timeout.
+write_from_operator() {
+    nsenter --target "${LEADER[operator]}" --all env -i sh -c 'cd /root && . "$0/client.env" && exec /usr/bin/holdfast put "$1" x' "$@"
+}
+
 # operate CODE WORDS COMMAND-LINE: runs the line in the operator's home directory; its output is in $OUTPUT.
 operate() {
     local status=0 began=$SECONDS
@@ -85,6 +110,25 @@ said() {
 
 edit() {
     sed -i "$@" "$HOME_DIR/cluster.toml"
+}
+
+# add_host NODE [ADDRESS]
+add_host() {
+    local host=${2:-$1.$DOMAIN}
+    printf '\n[[hosts]]\nname = "%s"\naddress = "%s"\nssh = "admin@%s"\n' "$1" "$host" "$host" >>"$HOME_DIR/cluster.toml"
+}
+
+delete_host() {
+    edit -z "s/\n\[\[hosts\]\]\nname = \"$1\"\n[^[]*/\n/"
+}
+
+# set_quota SIZE
+set_quota() {
+    edit "s/^\(# \)\?quota = .*/quota = \"$1\"/"
+}
+
+cluster_name() {
+    sed -n 's/^token = "\([^"]*\)".*/\1/p' "$HOME_DIR/cluster.toml"
 }
 
 # The containers have their files in memory, and share the CPUs and the clock of a busy machine.
