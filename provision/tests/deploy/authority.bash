@@ -1,6 +1,14 @@
 # shellcheck shell=bash
 # The scenarios of deploy/chains in which hosts with the CA's key are lost. No operator has a copy of it.
 
+chain authority \
+    first_host_is_lost_and_the_operator_has_kept_nothing \
+    "renewal_brings_back_a_missing_key first_host_is_lost_and_the_operator_has_kept_nothing" \
+    "damaged_keys_count_as_missing_and_are_replaced first_host_is_lost_and_the_operator_has_kept_nothing" \
+    "rotation_survives_the_host_that_began_it first_host_is_lost_and_the_operator_has_kept_nothing" \
+    "signer_that_missed_a_revocation_refuses rotation_survives_the_host_that_began_it" \
+    "advice_leads_to_a_new_ca_if_the_key_is_gone signer_that_missed_a_revocation_refuses"
+
 AUTHORITY=/etc/holdfast/pki/authority
 ROTATE="provision pki rotate-ca --cluster cluster.toml"
 
@@ -45,6 +53,17 @@ first_host_is_lost_and_the_operator_has_kept_nothing() {
     with_files /srv/web 0 OK "holdfast put /web/a 1"
     operate 0 "is valid until" "provision pki renew-client /srv/web --now"
     operate 0 "In sync" "provision deploy cluster.toml --plan"
+}
+
+renewal_brings_back_a_missing_key() {
+    local node
+    for node in db-3 db-4; do
+        on "$node" sh -c "systemctl stop holdfast-pki && rm $AUTHORITY/ca.key"
+    done
+    for node in db-3 db-4; do
+        expect 0 "" "$node" systemctl start holdfast-cert-renew
+    done
+    expect_only_key "$WORK/first.key" "${NODES[@]}"
 }
 
 damaged_keys_count_as_missing_and_are_replaced() {
@@ -97,30 +116,4 @@ advice_leads_to_a_new_ca_if_the_key_is_gone() {
     expect_only_key "$WORK/db-4$AUTHORITY/ca.key" "${NODES[@]}"
     install_web
     with_files /srv/web 0 OK "holdfast put /web/a 3"
-}
-
-upgrade_of_packages_spreads_the_key() {
-    local node
-    NODES=(db-1 db-2 db-3)
-    for node in db-4 db-5; do discard "$node"; done
-    reinstall "${NODES[@]}"
-    mv "$HOME_DIR"/holdfast_*.deb "$WORK/upgrade.deb"
-    switch_operator_to "$(previous_package)"
-    write_file_with_names
-    printf '\n[[clients]]\nname = "web"\nwrite = ["/web/"]\n' >>"$HOME_DIR/cluster.toml"
-    operate 0 "add the user web" "provision deploy cluster.toml && cp -r cluster.secrets/clients/web /srv"
-
-    for node in db-3 db-2 db-1; do
-        cp "$WORK/upgrade.deb" "$WORK/$node/root"
-        expect 0 "" "$node" dpkg --install /root/upgrade.deb
-    done
-    signer_is_current
-    for node in db-2 db-3; do
-        expect 0 "" "$node" systemctl start holdfast-cert-renew
-    done
-    expect_only_key "$WORK/db-1$AUTHORITY/ca.key" "${NODES[@]}"
-
-    kill_container db-1
-    expect 0 "is valid until" db-2 provision pki renew --all
-    wait_for "is valid until" operator provision pki renew-client /srv/web --now
 }

@@ -1,5 +1,17 @@
 # shellcheck shell=bash
-# The scenarios of deploy/chains in which a cluster without TLS is secured while a client writes.
+# The scenarios of deploy/chains in which a store without TLS is secured. The chain secure keeps a plain port while a
+# client writes. The chain open locks the clients out at once.
+
+chain secure \
+    open_cluster_serves_a_writer \
+    "open_cluster_needs_a_choice open_cluster_serves_a_writer" \
+    "cluster_is_secured_despite_interruptions open_cluster_needs_a_choice" \
+    "plain_port_is_closed_after_the_application_has_moved cluster_is_secured_despite_interruptions" \
+    "secured_cluster_is_recovered plain_port_is_closed_after_the_application_has_moved"
+chain open \
+    open_cluster_is_recovered_after_the_choice \
+    "cluster_is_secured_with_own_certificates open_cluster_is_recovered_after_the_choice" \
+    private_host_is_secured_before_it_grows
 
 PLAIN_ENDPOINTS=http://db-1.$DOMAIN:2379,http://db-2.$DOMAIN:2379,http://db-3.$DOMAIN:2379
 WEB_FILES=/root/cluster.secrets/clients/web
@@ -13,12 +25,12 @@ point_writer_at() {
 
 # report_failed_writes WHEN: the number since the last report.
 report_failed_writes() {
-    local acknowledged last failed
+    local failed all
     wait_for_writes
-    read -r acknowledged last < <(awk -F / 'END { print NR, $NF }' "$HOME_DIR/acknowledged")
-    failed=$((last + 1 - acknowledged))
-    echo "figure: $((failed - ${FAILED_WRITES:-0})) of $((last + 1 - ${ALL_WRITES:-0})) writes failed $1"
-    FAILED_WRITES=$failed ALL_WRITES=$((last + 1))
+    failed=$(wc -l <"$WORK/writer.failed")
+    all=$((failed + $(wc -l <"$WORK/acknowledged")))
+    echo "figure: $((failed - ${FAILED_WRITES:-0})) of $((all - ${ALL_WRITES:-0})) writes failed $1"
+    FAILED_WRITES=$failed ALL_WRITES=$all
 }
 
 # stranger CODE WORDS: a client without files reads a key from each member.
@@ -38,20 +50,18 @@ expect_two_choices() {
     said "listen.accept_unauthenticated = true"
 }
 
-open_cluster_of_the_previous_release_serves_a_writer() {
-    mkdir "$WORK/current"
-    mv "$HOME_DIR"/holdfast_*.deb "$WORK/current"
-    switch_operator_to "$(previous_package)"
+deploy_open_cluster() {
     write_file_with_names
-    edit 's/^# mode = .*/mode = "off"/'
+    edit '1i listen.accept_unauthenticated = true'
     operate 0 "http://db-3.$DOMAIN:2379" "provision deploy cluster.toml"
     expect 0 OK db-1 holdfast put canary alive
+}
+
+open_cluster_serves_a_writer() {
+    deploy_open_cluster
     has_plain_peer_port db-2 || fail "the peer port does not respond"
 
-    switch_operator_to "$WORK"/current/*.deb
-    name_package "$WORK"/current/*.deb
     point_writer_at "export ETCDCTL_ENDPOINTS=$PLAIN_ENDPOINTS"
-    : >"$HOME_DIR/acknowledged"
     start_writer_with /srv/writer /web/load/
     wait_for_writes
 }
@@ -59,8 +69,8 @@ open_cluster_of_the_previous_release_serves_a_writer() {
 open_cluster_needs_a_choice() {
     local before
     before=$(server_processes)
+    edit '1d; s/^# mode = .*/mode = "off"/'
     expect_two_choices "provision deploy cluster.toml"
-    expect_two_choices "provision recover --cluster cluster.toml"
     edit '/^mode = "off"/d'
     expect_two_choices "provision deploy cluster.toml --plan"
 
@@ -88,7 +98,7 @@ hosts_work_in_their_round() {
 
 cluster_is_secured_despite_interruptions() {
     interrupt 1 '^changed +config .*round 1'
-    report_failed_writes "during the upgrade, and until the first interruption"
+    report_failed_writes "until the first interruption"
     hosts_work_in_their_round
     operate 4 "round 2 of 2" "provision deploy cluster.toml --plan"
 
@@ -120,31 +130,24 @@ plain_port_is_closed_after_the_application_has_moved() {
 
 # The hosts' records still have the http URLs.
 secured_cluster_is_recovered() {
-    verify_writes
+    finish_writes
     on db-1 systemctl stop holdfast
     wait_for "2 of 3 members" db-1 provision status
     reinstall db-2 db-3
-    operate 0 "is healthy" "provision recover --cluster cluster.toml --confirm $(name_in_file)"
+    operate 0 "is healthy" "provision recover --cluster cluster.toml --confirm $(cluster_name)"
     expect 0 alive db-3 holdfast get canary
     stranger 1 ""
 }
 
-name_in_file() {
-    sed -n 's/^token = //p' "$HOME_DIR/cluster.toml"
-}
-
 # A recovery keeps the settings of the members, also if the operator has chosen to secure them.
 open_cluster_is_recovered_after_the_choice() {
-    write_file_with_names
-    edit '1i listen.accept_unauthenticated = true'
-    operate 0 "http://db-3.$DOMAIN:2379" "provision deploy cluster.toml"
-    expect 0 OK db-1 holdfast put canary alive
+    deploy_open_cluster
     reinstall db-2 db-3
 
     edit '1d'
     expect_two_choices "provision recover --cluster cluster.toml"
     edit 's/^# mode = /mode = /'
-    operate 0 "" "provision recover --cluster cluster.toml --confirm $(name_in_file)"
+    operate 0 "" "provision recover --cluster cluster.toml --confirm $(cluster_name)"
     stranger 0 alive
     operate 0 alive ". cluster.secrets/client/client.env && holdfast get canary"
 }
@@ -178,11 +181,14 @@ cluster_is_secured_with_own_certificates() {
     expect 0 alive db-3 holdfast get canary
 }
 
+choose_tls_in_imported_file() {
+    edit '/accept_unauthenticated/d; /^\[tls\]/,/^$/s/^mode = "off"/mode = "cluster-ca"/'
+}
+
 private_host_is_secured_before_it_grows() {
     reinstall "${NODES[@]}"
-    cp "$(previous_package)" "$WORK/db-1/root/holdfast.deb"
-    expect 0 "" db-1 dpkg --install /root/holdfast.deb
-    echo "preflight.skip = $(skipped_checks)" >"$WORK/db-1$HOST_FILE"
+    install_package db-1
+    printf '%s\n' 'listen.accept_unauthenticated = true' "preflight.skip = $(skipped_checks)" >"$WORK/db-1$HOST_FILE"
     expect 0 "" db-1 provision bootstrap
     expect 0 OK db-1 holdfast put canary alive
 
@@ -191,7 +197,7 @@ private_host_is_secured_before_it_grows() {
     add_host db-2 "$(address db-2)"
     add_host db-3 "$(address db-3)"
     expect_two_choices "provision deploy cluster.toml"
-    edit '/^\[tls\]/,/^$/s/^mode = "off"/mode = "cluster-ca"/'
+    choose_tls_in_imported_file
     operate 0 "enable authentication" "provision deploy cluster.toml --allow disable:tls.plain"
     stranger 1 ""
     expect 0 alive db-3 holdfast get canary
@@ -199,7 +205,7 @@ private_host_is_secured_before_it_grows() {
 
 adopted_cluster_is_secured() {
     local node
-    edit '/accept_unauthenticated/d; /^\[tls\]/,/^$/s/^mode = "off"/mode = "cluster-ca"/'
+    choose_tls_in_imported_file
     operate 0 "round 2 of 2" "provision deploy cluster.toml --allow disable:tls.plain"
     said "enable authentication"
     stranger 1 ""

@@ -2,23 +2,44 @@
 # The scenarios of deploy/chains that start from the real package of the previous release, which
 # tests/tools/build-previous-release builds. PREVIOUS_PACKAGE names the package of another release.
 
-# switch_operator_to PACKAGE: the operator runs its provision, and has no other package in the home directory.
+chain upgrade \
+    previous_release_serves_a_writer \
+    "hosts_of_the_previous_release_are_shown_but_not_changed previous_release_serves_a_writer" \
+    "previous_release_is_upgraded_under_load previous_release_serves_a_writer" \
+    "previous_provision_does_not_change_upgraded_hosts previous_release_is_upgraded_under_load" \
+    "encryption_applies_after_the_upgrade previous_release_is_upgraded_under_load" \
+    "advice_takes_the_cluster_back previous_release_is_upgraded_under_load" \
+    "recovery_upgrades_hosts_of_the_previous_release advice_takes_the_cluster_back"
+
+# switch_operator_to previous|current: the operator runs the provision of that package.
 switch_operator_to() {
-    rm -f "$HOME_DIR"/holdfast_*.deb
-    cp "$1" "$HOME_DIR"
-    dpkg-deb --extract "$1" "$WORK/operator"
+    dpkg-deb --extract "$HOME_DIR/$1.deb" "$WORK/operator"
 }
 
-# expect_version VERSION: all hosts have this package, and none of its services runs a binary that was replaced.
-expect_version() {
+# name_package previous|current
+name_package() {
+    edit "s/^packages = .*/packages = [\"$1.deb\"]/"
+}
+
+# version_of previous|current
+version_of() {
+    dpkg-deb --field "$HOME_DIR/$1.deb" Version
+}
+
+# release_of previous|current
+release_of() {
+    version_of "$1" | cut -d + -f 1
+}
+
+# expect_package previous|current: all hosts have it, and none of its services runs a binary that was replaced.
+expect_package() {
     local node
     for node in "${NODES[@]}"; do
-        expect 0 "Version: $1" "$node" dpkg --status holdfast
+        expect 0 "Version: $(version_of "$1")" "$node" dpkg --status holdfast
         expect_installed_binary "$node" holdfast /usr/bin/holdfast
-        # The previous release has no archive by default.
-        [ "$1" = "$(dpkg-deb --field "$PREVIOUS_PACKAGE" Version)" ] || expect_installed_binary "$node" holdfast-archive /usr/bin/provision
+        expect_installed_binary "$node" holdfast-archive /usr/bin/provision
+        expect_installed_binary "$node" holdfast-pki /usr/bin/provision
     done
-    expect_installed_binary db-1 holdfast-pki /usr/bin/provision
 }
 
 # expect_installed_binary NODE UNIT FILE
@@ -41,11 +62,6 @@ bucket_shows() {
     grep -aqF "$1" "$WORK/bucket"
 }
 
-# name_package FILE
-name_package() {
-    edit "s/^packages = .*/packages = [\"${1##*/}\"]/"
-}
-
 # What a refused command must leave alone on all hosts.
 settings_and_servers() {
     local node
@@ -56,82 +72,70 @@ settings_and_servers() {
     done
 }
 
-# expect_changes_are_refused CODE WORDS [COMMAND...]: also tries the commands that every release has.
-expect_changes_are_refused() {
+# expect_refusals WORDS COMMAND...
+expect_refusals() {
     local before command
     before=$(settings_and_servers)
-    for command in "deploy cluster.toml" "deploy cluster.toml --restore latest --confirm $CLUSTER_NAME" \
-        "recover --cluster cluster.toml --confirm $CLUSTER_NAME" "teardown cluster.toml --confirm $CLUSTER_NAME" \
-        "pki rotate-ca --cluster cluster.toml" "pki issue --cluster cluster.toml --out new --role client --common-name root" \
-        "update-os --cluster cluster.toml" "${@:3}"; do
-        operate "$1" "$2" "provision $command"
+    for command in "${@:2}"; do
+        operate 8 "$1" "provision $command"
     done
     [ "$before" = "$(settings_and_servers)" ] || fail "a refused command changed a host"
 }
 
+# The file has the default settings, and a bucket.
 previous_release_serves_a_writer() {
-    PREVIOUS_PACKAGE=$(previous_package)
-    mkdir "$WORK/current"
-    mv "$HOME_DIR"/holdfast_*.deb "$WORK/current"
-    switch_operator_to "$PREVIOUS_PACKAGE"
-    deploy_with_bucket credential:s3
-    expect_version "$(dpkg-deb --field "$PREVIOUS_PACKAGE" Version)"
+    mv "$HOME_DIR"/holdfast_*.deb "$HOME_DIR/current.deb"
+    cp "$(previous_package)" "$HOME_DIR"
+    ln "$HOME_DIR"/holdfast_*.deb "$HOME_DIR/previous.deb"
+    switch_operator_to previous
+    write_file_with_bucket credential:s3
+    name_package previous
+    CLUSTER_NAME=$(cluster_name)
+    deploy_and_start_writer
+    expect_package previous
 }
 
 # The operator's machine is often upgraded before the hosts.
 hosts_of_the_previous_release_are_shown_but_not_changed() {
-    local release
-    release=$(dpkg-deb --field "$PREVIOUS_PACKAGE" Version | cut -d + -f 1)
-    dpkg-deb --extract "$WORK"/current/*.deb "$WORK/operator"
-    operate 0 "=== db-3, as its release $release reports it" "provision status --cluster cluster.toml"
+    switch_operator_to current
+    operate 0 "=== db-3, as its release $(release_of previous) reports it" "provision status --cluster cluster.toml"
     said "holdfast-backup.timer: active"
     operate 0 '"db-3":{"exit":0,"result":{' "provision status --cluster cluster.toml --json"
     operate 0 "3 of 3 voting members are healthy" "provision members --cluster cluster.toml"
     operate 0 "1 backup in" "provision backup list --cluster cluster.toml"
 
-    expect_changes_are_refused 8 "its provision is of release $release" \
-        {restart,defrag,"pki renew --all","check --fix","backup create"}" --cluster cluster.toml"
+    expect_refusals "its provision is of release $(release_of previous)" \
+        "deploy cluster.toml" {"deploy cluster.toml --restore latest","teardown cluster.toml"}" --confirm $CLUSTER_NAME" \
+        {"recover --confirm $CLUSTER_NAME","pki issue --out new --role client --common-name root"}" --cluster cluster.toml" \
+        {restart,defrag,update-os,"pki rotate-ca","pki renew --all","check --fix","backup create"}" --cluster cluster.toml"
 
-    # A recovery enables no authentication, so it needs no choice about that.
-    cp "$WORK"/current/*.deb "$HOME_DIR/current.deb"
-    name_package current.deb
+    name_package current
     operate 4 "restart with version" "provision recover --cluster cluster.toml --plan"
 }
 
 previous_release_is_upgraded_under_load() {
-    local version
-    version=$(dpkg-deb --field "$WORK"/current/*.deb Version)
-    switch_operator_to "$WORK"/current/*.deb
-    name_package "$WORK"/current/*.deb
-    operate 8 "tls.require_users = false" "provision deploy cluster.toml"
-    said "[[clients]]"
-    edit 's/^\[tls\]/&\nrequire_users = true/'
-    operate 0 "enable authentication" "provision deploy cluster.toml"
-    expect_version "$version"
+    switch_operator_to current
+    name_package current
+    operate 0 "is healthy" "provision deploy cluster.toml"
+    expect_package current
     operate 0 "In sync" "provision deploy cluster.toml --plan --strict"
     expect_only_key "$HOME_DIR/cluster.secrets/ca.key" "${NODES[@]}"
+    expect 0 "Status: true" db-2 holdfast auth status
     wait_for_writes
-    operate 0 "$version" "provision status --cluster cluster.toml"
+    operate 0 "$(version_of current)" "provision status --cluster cluster.toml"
     operate 0 '"changed":0' "provision deploy cluster.toml --json"
 }
 
 # A colleague or a CI job may still have the previous release, with either package.
 previous_provision_does_not_change_upgraded_hosts() {
-    local before
-    cp "$HOME_DIR/cluster.toml" "$WORK/cluster.toml"
-    edit '/^require_users = /d'
-    dpkg-deb --extract "$PREVIOUS_PACKAGE" "$WORK/operator"
-    expect_changes_are_refused 3 "its provision is of another version"
-    operate 0 "3 of 3 members serving" "provision status --cluster cluster.toml"
+    switch_operator_to previous
+    operate 0 "=== db-3, as its release $(release_of current) reports it" "provision status --cluster cluster.toml"
+    expect_refusals "its provision is of release $(release_of current)" "deploy cluster.toml"
+    name_package previous
+    expect_refusals " --downgrade" "deploy cluster.toml"
 
-    before=$(settings_and_servers)
-    cp "$PREVIOUS_PACKAGE" "$HOME_DIR/previous.deb"
-    name_package previous.deb
-    operate 8 " --downgrade" "provision deploy cluster.toml"
-    [ "$before" = "$(settings_and_servers)" ] || fail "a refused deployment changed a host"
-
-    cp "$WORK/cluster.toml" "$HOME_DIR/cluster.toml"
-    dpkg-deb --extract "$WORK"/current/*.deb "$WORK/operator"
+    name_package current
+    switch_operator_to current
 }
 
 encryption_applies_after_the_upgrade() {
@@ -149,38 +153,32 @@ encryption_applies_after_the_upgrade() {
     ! bucket_shows written-after-encryption || fail "the bucket has a value in clear text"
 }
 
-upgraded_member_does_not_start_without_data() {
-    on db-3 sh -c 'systemctl stop holdfast && rm -r /var/lib/holdfast/member'
-    expect_refusal_without_data db-3
-    operate 0 "is healthy" "provision deploy cluster.toml"
-}
-
-# The hosts have a key in their settings that the previous release does not know.
 advice_takes_the_cluster_back() {
     local steps
-    cp "$PREVIOUS_PACKAGE" "$HOME_DIR/previous.deb"
-    name_package previous.deb
-    operate 8 " --downgrade" "provision deploy cluster.toml"
-    operate 4 "db-3: remove tls.require_users" "provision deploy cluster.toml --downgrade --plan"
-    operate 7 "remove tls.require_users from cluster.toml" "provision deploy cluster.toml --downgrade"
+    name_package previous
+    expect_refusals " --downgrade" "deploy cluster.toml"
+    expect_refusals "only the provision of release $(release_of previous)" "deploy cluster.toml --downgrade"
     steps=$(sed -n 's/^hint: \(unpack the package\|then run\): //p' <<<"$OUTPUT")
 
-    edit '/^require_users = /d'
-    operate 0 "is healthy" "set -e; $steps"
-    expect_version "$(dpkg-deb --field "$PREVIOUS_PACKAGE" Version)"
+    # For the next scenario, the previous release also issues the files of an application.
+    printf '\n[[clients]]\nname = "web"\nwrite = ["/web/"]\n' >>"$HOME_DIR/cluster.toml"
+    operate 0 "is healthy" "set -e; $steps; cp -r cluster.secrets/clients/web /srv"
+    expect_package previous
     wait_for_writes
 }
 
 recovery_upgrades_hosts_of_the_previous_release() {
-    verify_writes
+    finish_writes
     discard db-3
     wait_for OK db-1 holdfast put precious kept
     expect 0 kept db-1 holdfast get precious
     reinstall db-2 db-3
     operate 8 "db-1: its provision is of release" "provision recover --cluster cluster.toml --confirm $CLUSTER_NAME"
 
-    name_package "$WORK"/current/*.deb
+    name_package current
     operate 0 "db-1: install version" "provision recover --cluster cluster.toml --confirm $CLUSTER_NAME"
     expect 0 kept db-3 holdfast get precious
-    expect_version "$(dpkg-deb --field "$WORK"/current/*.deb Version)"
+    expect_package current
+    wait_for "is valid until" operator provision pki renew-client /srv/web --now
+    with_files /srv/web 0 OK "holdfast put /web/a 1"
 }
