@@ -192,7 +192,7 @@ two_years_pass_without_a_manual_step() {
     deploy_with_clients
     cat >"$HOME_DIR/web" <<'SCRIPT'
 while . /srv/web/client.env && holdfast put /web/day "$(date +%F)" --dial-timeout=1m --command-timeout=1m; do
-    sleep 0.1
+    sleep 0.3
 done >/root/web.log 2>&1
 SCRIPT
     on operator systemd-run --quiet --unit=web bash /root/web

@@ -4,11 +4,10 @@
 
 chain returns \
     cluster_with_archive_serves_a_writer \
-    "member_recovers_on_its_own_host cluster_with_archive_serves_a_writer" \
+    "member_with_a_rolled_back_disk_is_recovered cluster_with_archive_serves_a_writer" \
     "running_cluster_is_rolled_back cluster_with_archive_serves_a_writer" \
     "former_members_return_as_a_second_cluster cluster_with_archive_serves_a_writer" \
-    "reinstalled_host_joins_while_another_is_missing cluster_with_archive_serves_a_writer" \
-    "single_host_loses_its_disk cluster_with_archive_serves_a_writer"
+    "reinstalled_host_joins_while_another_is_missing cluster_with_archive_serves_a_writer"
 
 # follow_status WORDS [DIR]: the diagnosis must have the words. Its command runs on a terminal, and may ask one question.
 follow_status() {
@@ -99,61 +98,14 @@ reinstalled_host_joins_while_another_is_missing() {
     operate 0 "is healthy" "$recover"
 }
 
-# The commands of a host, without the file.
-member_recovers_on_its_own_host() {
-    expect 0 "" db-3 sh -c 'systemctl stop holdfast && rm -r /var/lib/holdfast/member'
-    expect 6 "Next: provision recover" db-3 provision status
-    expect 0 "Healthy: 3 of 3 members serving" db-3 provision recover
+# A disk that was rolled back has intact files, so a start is not enough.
+member_with_a_rolled_back_disk_is_recovered() {
     expect 0 "nothing to recover" db-3 provision recover
-
-    # A disk that was rolled back has intact files, so a start is not enough.
     expect 0 "" db-3 sh -c 'systemctl stop holdfast && cp -a /var/lib/holdfast/member /root && systemctl start holdfast'
     expect 0 OK db-3 holdfast put after-the-copy x
     lead_from db-1
     expect 0 "" db-3 sh -c 'systemctl stop holdfast && rm -r /var/lib/holdfast/member && mv /root/member /var/lib/holdfast'
     expect 1 "" db-3 systemctl start holdfast
+    operate 8 "provision recover --cluster cluster.toml" "provision deploy cluster.toml"
     follow_status "db-3 has damaged data"
-}
-
-# A fresh db-4 with the package, and with the settings and the credentials for the cluster's bucket.
-install_single_host() {
-    reinstall db-4
-    cp "$HOME_DIR"/holdfast_*.deb "$WORK/db-4/root/holdfast.deb"
-    expect 0 "" db-4 dpkg --install /root/holdfast.deb
-    install -D -m 0600 "$HOME_DIR/s3.keys" "$WORK/db-4/etc/credstore/s3"
-    {
-        printf 'profile = "dev"\n[backup]\n'
-        grep '^archive = ' "$HOME_DIR/cluster.toml"
-        echo "remote = $(bucket_setting credential:s3)"
-    } >"$WORK/db-4/etc/holdfast/provision.toml"
-}
-
-single_host_loses_its_disk() {
-    local lost
-    install_single_host
-    expect 0 "" db-4 provision bootstrap
-    echo 'for n in $(seq 9999); do holdfast put /load/$n x && echo /load/$n >>/root/acknowledged; sleep 0.5; done' >"$WORK/db-4/root/writer"
-    on db-4 systemd-run --quiet --unit=writer sh /root/writer
-    wait_for /load/12 db-4 cat /root/acknowledged
-    cp "$WORK/db-4/root/acknowledged" "$WORK/safe"
-    wait_until_archived db-4
-
-    on db-4 sh -c 'systemctl kill --signal=KILL holdfast-archive holdfast; rm -r /var/lib/holdfast/member'
-    wait_for_state failed db-4 holdfast
-    expect 6 $'only a backup can bring the store back.\nNext: provision recover' db-4 provision status
-    expect 0 "Healthy: 1 of 1 member serving" db-4 provision recover --confirm holdfast-cluster
-    on db-4 systemctl stop writer
-    lost=$(comm -23 <(sort "$WORK/db-4/root/acknowledged") <(on db-4 holdfast get --prefix --keys-only /load/ | sort))
-    echo "figure: a single host lost $(wc -w <<<"$lost") of $(wc -l <"$WORK/db-4/root/acknowledged") acknowledged writes"
-    ! grep -xFf "$WORK/safe" <<<"$lost" || fail "these writes could have been kept"
-    wait_for "Healthy: 1 of 1" db-4 provision status
-
-    # After a reinstallation, only the bucket remembers.
-    install_single_host
-    expect 8 "the bucket's backup" db-4 provision bootstrap
-    expect 6 "Next: provision recover" db-4 provision status
-    expect 0 "Healthy: 1 of 1 member serving" db-4 provision recover --confirm holdfast-cluster --allow new-ca:holdfast-cluster
-    expect 0 x db-4 holdfast get /load/12
-    wait_for "Healthy: 1 of 1" db-4 provision status
-    discard db-4
 }

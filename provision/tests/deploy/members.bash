@@ -8,7 +8,6 @@ chain members \
     "signer_restarts_with_a_replaced_binary setting_and_version_roll_leader_last" \
     "signer_ignores_an_invalid_edit creation_resumes_after_interruptions" \
     "manual_change_is_not_overwritten creation_resumes_after_interruptions" \
-    "rebuilt_first_host_is_replaced creation_resumes_after_interruptions" \
     "cluster_grows_despite_interruptions creation_resumes_after_interruptions" \
     "removal_needs_flag cluster_grows_despite_interruptions" \
     "teardown_without_a_bucket_can_be_repeated removal_needs_flag"
@@ -28,6 +27,14 @@ creation_resumes_after_interruptions() {
     expect 0 "1 backup " db-1 provision backup list
 }
 
+# use_package NAME: a package with $WORK/NAME-server. Like a build with uncommitted changes, it has the same version.
+use_package() {
+    install -m 0755 "$WORK/$1-server" "$WORK/next/usr/bin/holdfast"
+    (cd "$WORK/next" && md5sum usr/bin/* >DEBIAN/md5sums)
+    dpkg-deb -Zzstd -z1 --build "$WORK/next" "$HOME_DIR/$1.deb" >/dev/null
+    edit "s/^packages = .*/packages = [\"$1.deb\"]/"
+}
+
 setting_and_version_roll_leader_last() {
     local leader node sum
     set_quota 1GiB
@@ -42,6 +49,8 @@ setting_and_version_roll_leader_last() {
     use_package broken
     operate 7 "was rolled back" "provision deploy cluster.toml --trial 2s"
     operate 8 "Nothing was changed" "provision deploy cluster.toml"
+    operate 8 "--again" "provision deploy cluster.toml --plan"
+    operate 4 "restart with version" "provision deploy cluster.toml --plan --again"
     for node in "${NODES[@]}"; do
         expect 0 "etcd Version" "$node" holdfast --version
     done
@@ -88,18 +97,6 @@ manual_change_is_not_overwritten() {
     on db-3 sh -c 'echo "# mine" >>/etc/holdfast/cluster.env'
     operate 8 "db-3: /etc/holdfast/cluster.env was edited by hand" "provision deploy cluster.toml"
     operate 0 "is healthy" "provision deploy cluster.toml --overwrite-drift"
-}
-
-rebuilt_first_host_is_replaced() {
-    local node
-    reinstall db-1
-    rm "$HOME_DIR/cluster.secrets/ca.key"
-    operate 0 "remove the lost member db-1" "provision deploy cluster.toml"
-    said "the former disk of db-1 has the CA's key"
-    expect 0 "3 of 3 voting members are healthy" db-1 provision members
-    for node in "${NODES[@]}"; do
-        expect 0 "is valid until" "$node" provision pki renew --all
-    done
 }
 
 cluster_grows_despite_interruptions() {

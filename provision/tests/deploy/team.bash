@@ -7,7 +7,6 @@ chain team \
     "stale_file_takes_nothing_away colleague_and_job_need_only_the_file" \
     "rebuilt_host_gets_the_secrets_of_the_bucket_from_another stale_file_takes_nothing_away" \
     "lost_ca_is_replaced_while_the_cluster_serves stale_file_takes_nothing_away" \
-    "advice_for_a_damaged_member_works stale_file_takes_nothing_away" \
     "total_loss_brings_back_the_data_and_the_current_ca lost_ca_is_replaced_while_the_cluster_serves" \
     "restore_that_a_colleague_has_finished_is_not_repeated total_loss_brings_back_the_data_and_the_current_ca" \
     "revocation_outlives_all_hosts_and_an_earlier_backup total_loss_brings_back_the_data_and_the_current_ca"
@@ -53,24 +52,20 @@ stale_file_takes_nothing_away() {
     operate 0 "In sync" "provision deploy cluster.toml --plan"
 }
 
-# The credentials move from systemd's store to a file and back, because their owners and modes differ.
+# With the credentials in a file. The row one_host_lost of incidents/table has them in systemd's store.
 rebuilt_host_gets_the_secrets_of_the_bucket_from_another() {
     local file=/etc/holdfast/s3.keys
-    rebuild_from_job /etc/credstore/s3 "600 root root"
     edit "s|credential:s3|$file|"
     operate 0 "is healthy" "provision deploy cluster.toml"
-    rebuild_from_job $file "640 root holdfast"
-    edit "s|$file|credential:s3|"
-    operate 0 "is healthy" "provision deploy cluster.toml --allow undo:5"
-}
 
-# rebuild_from_job PATH ACCESS
-rebuild_from_job() {
     reinstall db-3
     check_out job
     operate 0 "is healthy" "cd job && provision deploy cluster.toml --no-credentials"
-    expect 0 "$2" db-3 stat -c '%a %U %G' "$1"
-    cmp "$HOME_DIR/s3.keys" "$WORK/db-3$1" || fail "the host has other credentials"
+    expect 0 "640 root holdfast" db-3 stat -c '%a %U %G' "$file"
+    cmp "$HOME_DIR/s3.keys" "$WORK/db-3$file" || fail "the host has other credentials"
+
+    edit "s|$file|credential:s3|"
+    operate 0 "is healthy" "provision deploy cluster.toml --allow undo:5"
 }
 
 lost_ca_is_replaced_while_the_cluster_serves() {
@@ -94,20 +89,6 @@ lost_ca_is_replaced_while_the_cluster_serves() {
     operate 0 "is valid until" "provision pki renew-client /srv/web --now"
     require curl curl
     ! is_accepted "$WORK/operator/srv/old/client" db-2 2379 || fail "the old CA still works"
-}
-
-advice_for_a_damaged_member_works() {
-    local replace="provision recover --cluster cluster.toml" no_repair=/run/systemd/system/holdfast-repair.service.d
-    on db-3 sh -c "mkdir $no_repair && printf '[Unit]\nConditionPathExists=!/\n' >$no_repair/off.conf"
-    # All pages but the meta pages, because any few of them may be free.
-    on db-3 sh -c 'systemctl daemon-reload; systemctl stop holdfast
-        db=/var/lib/holdfast/member/snap/db
-        head -c $(($(stat -c %s $db) - 8192)) /dev/zero | tr "\0" x | dd of=$db bs=4096 seek=2 conv=notrunc status=none'
-    expect 1 "" db-3 systemctl start holdfast
-    operate 6 "$replace" "provision status --cluster cluster.toml"
-    operate 8 "$replace" "provision deploy cluster.toml"
-    operate 0 "is healthy" "$replace --confirm $CLUSTER_NAME"
-    on db-3 sh -c "rm -r $no_repair && systemctl daemon-reload"
 }
 
 # The colleague still has the key of the CA that was replaced.

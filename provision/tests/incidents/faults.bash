@@ -361,6 +361,8 @@ disable_archive() {
 # archive_reaches SECOND
 archive_reaches() {
     local end
+    # The archiver's interval is seconds, so a faster poll only costs CPU time.
+    sleep 0.5
     end=$(on db-3 provision backup list 2>&1 | sed -nE 's/.*any second from .* to ([0-9TZ:-]+).*/\1/p' | tail -n 1)
     [ -n "$end" ] && [ "$(date +%s -d "$end")" -gt "$1" ]
 }

@@ -203,8 +203,3 @@ reset_hosts() {
     revert_hosts
     wait_until_healthy
 }
-
-# The name that incidents/upgrade uses.
-verify_writes() {
-    expect_all_writes
-}

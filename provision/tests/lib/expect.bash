@@ -55,11 +55,16 @@ wait_for_state() {
 # shellcheck disable=SC2034 # `on` reads COMMAND_SECONDS.
 wait_for() {
     local words=$1 node=${2/#--/container} deadline=$((SECONDS + STATE_SECONDS)) COMMAND_SECONDS=$STATE_SECONDS
-    local tenths=0
+    local tenths=0 step=1 tenths_max=9
     shift 2
+
+    # A run of provision costs ten times the CPU time of other commands.
+    [[ $1 != provision && $* != *"provision status"* ]] || step=5 tenths_max=20
+
     until [[ "$(on "$node" "$@" 2>&1 || true)" == *"$words"* ]]; do
         [ "$SECONDS" -lt "$deadline" ] || fail "$node: $* never said '$words': $(on "$node" "$@" 2>&1 || true)"
-        sleep 0.$((tenths < 9 ? ++tenths : 9))
+        tenths=$((tenths < tenths_max ? tenths + step : tenths))
+        sleep "$((tenths / 10)).$((tenths % 10))"
     done
     ok "$node: $* says '$words'"
 }

@@ -32,7 +32,7 @@ client_url() {
 }
 
 # The operator's machine has the package installed, its file in the home directory, and no privileges on the hosts
-# other than the key of their user admin.
+# other than the key of their user admin. With KEEPS_PACKAGE=yes, a published package is used as it is.
 make_operator() {
     make_tree operator
     adapt_tree operator
@@ -41,6 +41,7 @@ make_operator() {
     make_packages "$PROVISION" "$HOLDFAST" "$WORK/packages"
     mv "$WORK"/packages/holdfast_*.deb "$HOME_DIR"
     rm -r "$WORK/packages"
+    [ "${KEEPS_PACKAGE:-}" = yes ] || recompress_package
     dpkg-deb --extract "$HOME_DIR"/holdfast_*.deb "$WORK/operator"
     mkdir -p "$HOME_DIR/.ssh"
     ssh-keygen -q -t ed25519 -N '' -f "$HOME_DIR/.ssh/id_ed25519"
@@ -51,13 +52,23 @@ make_operator() {
 }
 
 # Each new host unpacks the operator's package twice, which takes seconds with the xz of a published one. Without any
-# compression, each deploy would hash a much larger file.
+# compression, each deploy would hash a much larger file. The result is cached, for the last package only.
 recompress_package() {
-    local package=("$HOME_DIR"/holdfast_*.deb)
+    local package=("$HOME_DIR"/holdfast_*.deb) cache=$TOP/target/container/recompressed copy
     [ -n "${RELEASE_DIR:-}" ] || return 0
-    dpkg-deb --raw-extract "${package[0]}" "$WORK/unpacked"
-    dpkg-deb -Zzstd -z1 --build "$WORK/unpacked" "${package[0]}" >/dev/null
-    rm -r "$WORK/unpacked"
+    copy=$cache/$(sha256_of "${package[0]}").deb
+    mkdir -p "$cache"
+    exec 9>"$cache.lock"
+    flock 9
+    if [ ! -e "$copy" ]; then
+        rm -f "$cache"/*
+        dpkg-deb --raw-extract "${package[0]}" "$WORK/unpacked"
+        dpkg-deb -Zzstd -z1 --build "$WORK/unpacked" "$copy.part" >/dev/null
+        mv "$copy.part" "$copy"
+        rm -r "$WORK/unpacked"
+    fi
+    cp "$copy" "${package[0]}"
+    exec 9>&-
 }
 
 # reinstall NODE...: fresh hosts.
@@ -85,7 +96,6 @@ install_package() {
 start_writer_with() {
     WRITER_PREFIX=$2
     start_writer write_from_operator "$1"
-    ln -f "$WORK/acknowledged" "$HOME_DIR/acknowledged"
 }
 
 # write_from_operator DIR KEY: starts fewer processes than `on`. The client has its own timeout.

@@ -70,14 +70,8 @@ make_tar() {
 
 # make_template [PACKAGE...]: the tree that all hosts of this test are copies of, with some of OPTIONAL_PACKAGES.
 make_template() {
-    local package
     TEMPLATE=$WORK/template
-    mkdir "$TEMPLATE"
-    tar -C "$TEMPLATE" --xattrs -xf "$TAR"
-    install -m 0755 <(printf '#!/bin/sh\nexit 101\n') "$TEMPLATE/usr/sbin/policy-rc.d"
-    for package; do
-        in_template sh -c 'dpkg --force-unsafe-io --force-depends --install "$0"/*.deb' "$DOWNLOADS/$package"
-    done
+    unpack_system "$@"
     rm -f "$TEMPLATE/usr/sbin/policy-rc.d" "$TEMPLATE/etc/resolv.conf"
     : >"$TEMPLATE/etc/resolv.conf"
     : >"$TEMPLATE/etc/fstab"
@@ -89,6 +83,29 @@ make_template() {
     # With use_pty, sudo would take over the terminal in which the test runs.
     echo 'Defaults umask=0027, !use_pty' >"$TEMPLATE/etc/sudoers.d/defaults"
     echo 'umask 027' >"$TEMPLATE/home/admin/.bashrc"
+}
+
+# unpack_system [PACKAGE...]: into TEMPLATE. The system with these packages is cached too.
+unpack_system() {
+    local package cached=$TAR
+    for package; do
+        cached=${cached%.tar}+$package.tar
+    done
+    mkdir "$TEMPLATE"
+    if [ -s "$cached" ]; then
+        tar -C "$TEMPLATE" --xattrs -xf "$cached"
+        return
+    fi
+
+    tar -C "$TEMPLATE" --xattrs -xf "$TAR"
+    install -m 0755 <(printf '#!/bin/sh\nexit 101\n') "$TEMPLATE/usr/sbin/policy-rc.d"
+    for package; do
+        in_template sh -c 'dpkg --force-unsafe-io --force-depends --install "$0"/*.deb' "$DOWNLOADS/$package"
+    done
+
+    # Parallel tests may each write it. Numeric owners keep this machine's accounts out.
+    tar -C "$TEMPLATE" --xattrs --numeric-owner -cf "$cached.$$" .
+    mv "$cached.$$" "$cached"
 }
 
 in_template() {
@@ -115,4 +132,25 @@ make_packages() {
     else
         DPKG_DEB_COMPRESSOR_TYPE=none GZIP=-1 "$1" package --format "${4:-deb}" --provision "$1" --holdfast "$2" --out "$3" >/dev/null
     fi
+}
+
+# remove_unused_units TREE: `adopt` makes systemd load every unit file, up to four times in a run, which takes seconds each
+# time. A container needs none of these units. hosts/interrupt adopts on a host that has them all.
+remove_unused_units() {
+    local pattern patterns=(
+        # Devices, file systems and the kernel.
+        'blockdev@*' '*crypt*' '*verity*' 'integrity*' '*fsck*' '*quota*' 'e2scrub*' 'fstrim.*' 'kmod*' 'modprobe@*' '*binfmt*'
+        'sys-*.mount' {bluetooth,printer,smartcard,sound,usb-gadget}.target systemd-{backlight,modules-load,pcr,pstore,repart,rfkill}'*'
+        # Other ways to boot and to stop.
+        'initrd*' 'system-update*' '*runlevel*' '*hibernate*' '*suspend*' '*sleep*' '*kexec*' 'rc*.service' 'factory-reset*'
+        systemd-{boot-check,firstboot,initctl,sysext,volatile-root}'*'
+        # Terminals.
+        '*getty@*' 'autovt@*' 'getty-static.*' 'debug-shell.*' 'systemd-ask-password*'
+        # Services that nothing here uses.
+        'apt-daily*' 'dpkg-db-backup.*' 'systemd-journald*@*' 'pam_namespace.*' systemd-{hostnamed,localed,time-wait,network}'*'
+        dbus-org.freedesktop.{hostname,locale}1.service
+    )
+    for pattern in "${patterns[@]}"; do
+        find "$1"/{etc,lib}/systemd/system -name "$pattern" -prune -exec rm -r {} +
+    done
 }
