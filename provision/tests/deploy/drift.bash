@@ -7,6 +7,7 @@ chain drift \
     "strict_plan_has_one_code_for_what_a_deployment_refuses plan_of_new_hosts_writes_nothing_and_names_what_it_leaves_out" \
     "drop_in_of_a_package_and_a_reboot_are_no_drift plan_of_new_hosts_writes_nothing_and_names_what_it_leaves_out" \
     "plan_refuses_what_the_deployment_refuses plan_of_new_hosts_writes_nothing_and_names_what_it_leaves_out" \
+    "plan_refuses_a_version_that_was_rolled_back plan_of_new_hosts_writes_nothing_and_names_what_it_leaves_out" \
     "quota_in_force_blocks_neither_a_change_nor_a_repair plan_of_new_hosts_writes_nothing_and_names_what_it_leaves_out"
 
 PLAN="provision deploy cluster.toml --plan"
@@ -75,6 +76,20 @@ plan_refuses_what_the_deployment_refuses() {
     cp "$HOME_DIR"/{good,cluster}.toml
     operate 4 "db-3: it is skipped, so its state is unknown" "$PLAN --strict --skip db-3"
     operate 0 "db-3: start the member" "provision deploy cluster.toml"
+}
+
+plan_refuses_a_version_that_was_rolled_back() {
+    local hash
+    cp "$HOME_DIR"/{cluster,good}.toml
+    dpkg-deb --raw-extract "$HOME_DIR"/holdfast_*.deb "$WORK/next"
+    mv "$WORK/next/usr/bin/holdfast" "$WORK/next-server"
+    echo >>"$WORK/next-server"
+    use_package next
+    hash=$(sha256sum <"$WORK/next-server")
+    expect 0 OK db-1 holdfast put "/provision/upgrade/failed/${hash%% *}" '{}'
+    operate 8 "--again" "$PLAN"
+    operate 4 "restart with version" "$PLAN --again"
+    cp "$HOME_DIR"/{good,cluster}.toml
 }
 
 quota_in_force_blocks_neither_a_change_nor_a_repair() {

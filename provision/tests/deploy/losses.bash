@@ -106,6 +106,5 @@ member_with_a_rolled_back_disk_is_recovered() {
     lead_from db-1
     expect 0 "" db-3 sh -c 'systemctl stop holdfast && rm -r /var/lib/holdfast/member && mv /root/member /var/lib/holdfast'
     expect 1 "" db-3 systemctl start holdfast
-    operate 8 "provision recover --cluster cluster.toml" "provision deploy cluster.toml"
     follow_status "db-3 has damaged data"
 }

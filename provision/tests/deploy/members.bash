@@ -27,14 +27,6 @@ creation_resumes_after_interruptions() {
     expect 0 "1 backup " db-1 provision backup list
 }
 
-# use_package NAME: a package with $WORK/NAME-server. Like a build with uncommitted changes, it has the same version.
-use_package() {
-    install -m 0755 "$WORK/$1-server" "$WORK/next/usr/bin/holdfast"
-    (cd "$WORK/next" && md5sum usr/bin/* >DEBIAN/md5sums)
-    dpkg-deb -Zzstd -z1 --build "$WORK/next" "$HOME_DIR/$1.deb" >/dev/null
-    edit "s/^packages = .*/packages = [\"$1.deb\"]/"
-}
-
 setting_and_version_roll_leader_last() {
     local leader node sum
     set_quota 1GiB
@@ -49,8 +41,6 @@ setting_and_version_roll_leader_last() {
     use_package broken
     operate 7 "was rolled back" "provision deploy cluster.toml --trial 2s"
     operate 8 "Nothing was changed" "provision deploy cluster.toml"
-    operate 8 "--again" "provision deploy cluster.toml --plan"
-    operate 4 "restart with version" "provision deploy cluster.toml --plan --again"
     for node in "${NODES[@]}"; do
         expect 0 "etcd Version" "$node" holdfast --version
     done

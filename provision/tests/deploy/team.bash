@@ -7,6 +7,7 @@ chain team \
     "stale_file_takes_nothing_away colleague_and_job_need_only_the_file" \
     "rebuilt_host_gets_the_secrets_of_the_bucket_from_another stale_file_takes_nothing_away" \
     "lost_ca_is_replaced_while_the_cluster_serves stale_file_takes_nothing_away" \
+    "advice_for_a_damaged_member_works stale_file_takes_nothing_away" \
     "total_loss_brings_back_the_data_and_the_current_ca lost_ca_is_replaced_while_the_cluster_serves" \
     "restore_that_a_colleague_has_finished_is_not_repeated total_loss_brings_back_the_data_and_the_current_ca" \
     "revocation_outlives_all_hosts_and_an_earlier_backup total_loss_brings_back_the_data_and_the_current_ca"
@@ -89,6 +90,20 @@ lost_ca_is_replaced_while_the_cluster_serves() {
     operate 0 "is valid until" "provision pki renew-client /srv/web --now"
     require curl curl
     ! is_accepted "$WORK/operator/srv/old/client" db-2 2379 || fail "the old CA still works"
+}
+
+advice_for_a_damaged_member_works() {
+    local replace="provision recover --cluster cluster.toml" no_repair=/run/systemd/system/holdfast-repair.service.d
+    on db-3 sh -c "mkdir $no_repair && printf '[Unit]\nConditionPathExists=!/\n' >$no_repair/off.conf"
+    # All pages but the meta pages, because any few of them may be free.
+    on db-3 sh -c 'systemctl daemon-reload; systemctl stop holdfast
+        db=/var/lib/holdfast/member/snap/db
+        head -c $(($(stat -c %s $db) - 8192)) /dev/zero | tr "\0" x | dd of=$db bs=4096 seek=2 conv=notrunc status=none'
+    expect 1 "" db-3 systemctl start holdfast
+    operate 6 "$replace" "provision status --cluster cluster.toml"
+    operate 8 "$replace" "provision deploy cluster.toml"
+    operate 0 "is healthy" "$replace --confirm $CLUSTER_NAME"
+    on db-3 sh -c "rm -r $no_repair && systemctl daemon-reload"
 }
 
 # The colleague still has the key of the CA that was replaced.
