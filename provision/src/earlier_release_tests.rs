@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::backup::catalog::recorded_incarnations;
-use crate::backup::{Author, last_drill};
+use crate::backup::{Author, UnixTime, last_drill};
 use crate::checks::{baseline, newest_report};
 use crate::cluster_file::ClusterFile;
 use crate::cluster_file::history::{self, History};
@@ -21,12 +21,15 @@ use crate::host::disk::data_origin::Location;
 use crate::host::facts::recorded_state;
 use crate::host::maintenance::last_run::archive_state;
 use crate::host::maintenance::runs::last_runs;
+use crate::host::records::commands::CommandRecord;
 use crate::host::records::state::Sha256Hex;
-use crate::host::records::state_file;
+use crate::host::records::{last_start, state_file};
 use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
 use crate::invocation::prepare::{Configuration, WhenMissing, configuration};
 use crate::paths;
-use crate::pki::{ApplicationDir, Applications, CertDir, FileOwner, LeafCertificate, TokenStore, verify_key_pair};
+use crate::pki::{
+    ApplicationDir, Applications, CaCopy, CertDir, FileOwner, LeafCertificate, TokenStore, verify_key_pair,
+};
 use crate::survey::Ancestor;
 
 /// Calls `check` with a directory that has the files of one release, for each release.
@@ -42,7 +45,7 @@ fn for_each_release(check: impl Fn(&Path)) {
         check(dir.path());
         count += 1;
     }
-    assert!(count >= 4, "releases are missing");
+    assert!(count >= 5, "releases are missing");
 }
 
 fn files_below(dir: &Path) -> Vec<PathBuf> {
@@ -65,6 +68,12 @@ fn text(path: &Path) -> String {
 struct FrozenHost(PathBuf);
 
 impl FrozenHost {
+    /// `None` for the host `default` of a release before 0.6.0.
+    fn of(release: &Path, name: &str) -> Option<FrozenHost> {
+        let dir = release.join(name);
+        (name != "default" || dir.exists()).then_some(FrozenHost(dir))
+    }
+
     fn path(&self, on_host: &str) -> PathBuf {
         self.0.join(on_host.trim_start_matches('/'))
     }
@@ -112,9 +121,12 @@ fn read_record(host: &FrozenHost, spec: &Spec, name: &str, file: &Path) {
     let dir = host.path(paths::MAINTENANCE_DIR);
     match name {
         "state.json" => assert_complete(file, recorded_state(&RealHost::open(Some(&host.0)).expect("a tree"))),
+        "commands.json" => assert_complete(file, state_file::read::<Vec<CommandRecord>>(file)),
+        "last-start.json" => assert_complete(file, state_file::read::<last_start::Record>(file)),
         "deployments.json" => assert_complete(file, state_file::read::<History>(&host.path(history::PATH))),
         "maintenance/ancestor.json" => assert_complete(file, state_file::read::<Ancestor>(file)),
         "maintenance/archive.json" => assert_complete(file, archive_state(&host.path(paths::ARCHIVE_STATE))),
+        "maintenance/archive-end.json" => assert_complete(file, state_file::read::<UnixTime>(file)),
         "maintenance/backup-runs.json" => assert_complete(file, last_runs(&host.path(paths::BACKUP_RUNS))),
         "maintenance/clock.json" => assert_complete(file, state_file::read::<ClockRecord>(&dir.join(CLOCK_RECORD))),
         "maintenance/defrag-runs.json" => assert_complete(file, last_runs(&host.path(paths::DEFRAG_RUNS))),
@@ -123,6 +135,11 @@ fn read_record(host: &FrozenHost, spec: &Spec, name: &str, file: &Path) {
         "maintenance/incarnations.json" => assert_complete(file, recorded_incarnations(&dir)),
         "maintenance/last_drill.json" => assert_complete(file, last_drill(&host.path(paths::DRILL_VERDICT))),
         "maintenance/lock" => assert_eq!(text(file), ""),
+        "maintenance/machine.json" => {
+            // The test runs on another machine, so the recorded one is the origin of a move.
+            let machine = Author::of_host(spec, &dir).machine.expect("a readable record");
+            assert!(text(file).contains(&machine.moves.last().expect("a move").from));
+        }
         "preflight/baseline.json" => assert!(baseline(file).expect("a baseline").sync.is_some()),
         _ if name.starts_with("preflight/0") => {
             let report = newest_report(&host.path(paths::PREFLIGHT_DIR)).expect("readable");
@@ -155,6 +172,21 @@ fn read_pki_file(host: &FrozenHost, spec: &Spec, name: &str, file: &Path) {
     }
 }
 
+/// `file` is in the directory of an application, which `host` has signed for.
+fn read_application_file(host: &FrozenHost, file: &Path) {
+    let application = ApplicationDir::open(file.parent().expect("a directory")).expect("readable");
+    match file.file_name().and_then(|name| name.to_str()).expect("UTF-8") {
+        "ca.crt" | "client.crt" | "client.key" => {
+            let leaf = application.leaf().expect("a pair");
+            host.verify(&leaf, LeafRole::Client, &file.with_file_name("ca.crt"));
+        }
+        "holdfast-client.json" => assert_complete(file, Ok::<_, ()>(application.settings)),
+        // These are for other programs.
+        ".gitignore" | "client.env" => {}
+        _ => panic!("no reader for {}", file.display()),
+    }
+}
+
 /// Whether another test reads the file, or `provision` never does.
 fn is_read_elsewhere(on_host: &str) -> bool {
     let is_link_to_unit = on_host.contains(".target.wants/");
@@ -166,8 +198,10 @@ fn is_read_elsewhere(on_host: &str) -> bool {
 #[test]
 fn every_file_of_a_frozen_host_is_read() {
     for_each_release(|release| {
-        for name in ["open", "tls", "deployed"] {
-            let host = FrozenHost(release.join(name));
+        for name in ["open", "tls", "deployed", "default"] {
+            let Some(host) = FrozenHost::of(release, name) else {
+                continue;
+            };
             let spec = host.in_force().spec;
             let state = recorded_state(&RealHost::open(Some(&host.0)).expect("a tree")).expect("a state");
             for file in files_below(&host.0) {
@@ -176,6 +210,10 @@ fn every_file_of_a_frozen_host_is_read() {
                     read_record(&host, &spec, name, &file);
                 } else if let Some(name) = on_host.strip_prefix("/etc/holdfast/pki/") {
                     read_pki_file(&host, &spec, name, &file);
+                } else if on_host.starts_with(paths::CLIENTS_DIR) {
+                    read_application_file(&host, &file);
+                } else if file.ends_with(paths::CA_COPY_NAME) {
+                    assert_complete(&file, state_file::read::<CaCopy>(&file));
                 } else if !is_read_elsewhere(&on_host) {
                     let is_ours = state.wrote(&on_host, &Sha256Hex::of(text(&file).as_bytes()));
                     assert!(is_ours, "{} has no reader, or counts as edited", file.display());
@@ -197,14 +235,21 @@ fn settings_of_a_frozen_host_keep_their_meaning() {
             ("open", TlsMode::Off, Some(0)),
             ("tls", TlsMode::ClusterCa, None),
             ("deployed", TlsMode::ClusterCa, Some(1)),
+            ("default", TlsMode::ClusterCa, None),
         ] {
-            let host = FrozenHost(release.join(name));
+            let Some(host) = FrozenHost::of(release, name) else {
+                continue;
+            };
             let mut in_force = host.in_force();
             let spec = &in_force.spec;
             let remote = spec.backup.remote.as_ref();
             assert_eq!(spec.tls.mode, mode, "{name}");
             assert_eq!(remote.map(|remote| remote.encrypt_to.len()), recipients, "{name}");
-            assert!(name == "deployed" || !spec.requires_users(), "{name} locks clients out");
+            match name {
+                "open" | "tls" => assert!(!spec.requires_users(), "{name} locks clients out"),
+                "default" => assert!(spec.requires_users(), "{name} admits strangers"),
+                _ => {}
+            }
 
             // The server and the tools get the values that they had.
             let tree = RealHost::open(Some(&host.0)).expect("a tree");
@@ -258,17 +303,9 @@ fn every_file_of_a_frozen_operator_is_read() {
                     let leaf = LeafCertificate::read(&certificate).expect("a certificate");
                     host.verify(&leaf, LeafRole::Client, &file.with_file_name("ca.crt"));
                 }
-                "clients/web/ca.crt" | "clients/web/client.crt" | "clients/web/client.key" => {
-                    let application = ApplicationDir::open(&secrets.applications_path().join("web")).expect("readable");
-                    let leaf = application.leaf().expect("a pair");
-                    host.verify(&leaf, LeafRole::Client, &file.with_file_name("ca.crt"));
-                }
-                "clients/web/holdfast-client.json" => {
-                    let application = ApplicationDir::open(&secrets.applications_path().join("web"));
-                    assert_complete(&file, application.map(|application| application.settings));
-                }
+                name if name.starts_with("clients/web/") => read_application_file(&host, &file),
                 // These are for other programs.
-                ".gitignore" | "client/client.env" | "clients/web/client.env" => {}
+                ".gitignore" | "client/client.env" => {}
                 _ => panic!("no reader for {}", file.display()),
             }
         }

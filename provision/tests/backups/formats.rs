@@ -29,7 +29,12 @@ use crate::s3_server::{S3Server, SECRET, credentials};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/formats");
 /// The frozen hosts, with the names of their members.
-const HOSTS: [(&str, &str); 3] = [("open", "db-1"), ("tls", "db-2"), ("deployed", "db-3")];
+const HOSTS: [(&str, &str); 4] = [
+    ("open", "db-1"),
+    ("tls", "db-2"),
+    ("deployed", "db-3"),
+    ("default", "db-4"),
+];
 
 fn unpack(name: &str, dir: &Path) {
     let file = fs::File::open(format!("{FIXTURES}/{name}.tar.gz")).expect("an archive");
@@ -49,7 +54,7 @@ fn releases() -> impl Iterator<Item = Release> {
     let names: Vec<String> = names
         .filter_map(|name| Some(name.strip_suffix(".tsv")?.to_owned()))
         .collect();
-    assert!(names.len() >= 4, "releases are missing");
+    assert!(names.len() >= 5, "releases are missing");
     names.into_iter().map(|name| {
         eprintln!("release {name}");
         let dir = tempfile::tempdir().expect("a directory");
@@ -60,6 +65,11 @@ fn releases() -> impl Iterator<Item = Release> {
 }
 
 impl Release {
+    /// Releases before 0.6.0 lack the host `default`.
+    fn has(&self, host: &str) -> bool {
+        host != "default" || self.dir.path().join(host).exists()
+    }
+
     fn path(&self, host: &str, below: &str) -> PathBuf {
         self.dir.path().join(host).join(below)
     }
@@ -104,7 +114,7 @@ fn serve(data: &Path, name: &str, port: u16) -> Member {
 #[test]
 fn data_of_each_release_opens_with_its_history_leases_and_users() {
     for release in releases() {
-        for (host, name) in HOSTS {
+        for (host, name) in HOSTS.into_iter().filter(|(host, _)| release.has(host)) {
             let data = release.path(host, "var/lib/holdfast");
             let mut member = serve(&data, name, free_port());
             let reports = [release.reports(host, "latest"), release.reports(host, "data")].concat();
@@ -113,6 +123,10 @@ fn data_of_each_release_opens_with_its_history_leases_and_users() {
             // The database now has records of both releases.
             member.put("/web/a", "5");
             member.stop(Signal::SIGTERM);
+
+            // The server only warns about an optional file that it cannot read, such as the samples of the load.
+            let log = member.log();
+            assert!(!log.contains("cannot read") && !log.contains("is damaged"), "{log}");
             run_command(offline_tool::command(["check", "--data-dir"]).arg(&data)).expect(0);
         }
     }
@@ -183,7 +197,11 @@ fn plan_for_each_release_loses_nothing_and_finds_no_drift() {
             ("open", "listen.accept_unauthenticated = true"),
             ("tls", "tls.require_users = false"),
             ("deployed", "tls.require_users = true"),
+            ("default", ""),
         ] {
+            if !release.has(host) {
+                continue;
+            }
             let dir = release.path(host, "etc/holdfast");
             fs::create_dir_all(dir.join("provision.d")).expect("a directory");
             fs::write(dir.join("provision.d/50-choice.toml"), choice).expect("written");

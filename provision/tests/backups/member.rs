@@ -109,6 +109,10 @@ impl Member {
         block_on(self.server.wait_until_ready());
     }
 
+    pub(crate) fn log(&self) -> String {
+        self.server.log()
+    }
+
     pub(crate) fn wait_for_log(&self, text: &str) {
         block_on(self.server.wait_for_log_line(text, 0));
     }

@@ -26,7 +26,7 @@ const PATH: &str = "/var/lib/provision/last-start.json";
 const DESCRIPTIVE: [&str; 2] = ["Description", "Documentation"];
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Record {
+pub(crate) struct Record {
     /// systemd's `InvocationID`.
     invocation: String,
     /// In the order in which systemd applies them.
