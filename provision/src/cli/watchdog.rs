@@ -19,6 +19,7 @@ use std::time::Duration;
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal, kill, raise};
 use nix::unistd::{self, Pid};
+use procfs::process::Process;
 
 use crate::exit_code::Exit;
 use crate::host::disk::stall::{self, SAMPLE_INTERVAL, StallWatch};
@@ -89,10 +90,9 @@ pub(super) fn supervise(arguments: &[OsString]) {
 
 /// `None` until that thread has ended. See `state` and `exit_code` in proc_pid_stat(5).
 fn status_of_main_thread(process: Pid) -> Option<ExitStatus> {
-    let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    let fields = Vec::from_iter(stat.rsplit_once(')')?.1.split_whitespace());
-    let (state, threads, status) = (*fields.first()?, *fields.get(17)?, fields.get(49)?.parse().ok()?);
-    (state == "Z" && threads != "1").then(|| ExitStatus::from_raw(status))
+    let stat = Process::new(process.as_raw()).ok()?.stat().ok()?;
+    let status = ExitStatus::from_raw(stat.exit_code?);
+    (stat.state == 'Z' && stat.num_threads != 1).then_some(status)
 }
 
 fn exit_like(status: ExitStatus) -> ! {

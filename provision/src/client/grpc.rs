@@ -13,7 +13,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::{MemberAddress, TlsError, health};
 use crate::client::net::{NoResponse, Reason, Timeouts, root_cause};
-use crate::command::{ErrorKind, Failure};
+use crate::command::{ErrorKind, Failure, runtime};
 use crate::config::{ByteSize, ClusterId, MemberId};
 
 pub(crate) mod access;
@@ -244,10 +244,7 @@ impl MemberClient {
         address: Option<&MemberAddress>,
         connect: impl AsyncFnOnce(Endpoint) -> Result<Channel, tonic::transport::Error>,
     ) -> Result<MemberClient, MemberError> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(MemberError::Runtime)?;
+        let runtime = runtime::current_thread().map_err(MemberError::Runtime)?;
         let unreachable = |error: tonic::transport::Error| MemberError::Unreachable {
             url: url.clone(),
             cause: root_cause(&error),
@@ -371,8 +368,7 @@ impl MemberClient {
             .map_err(|status| status_error(call, &self.url, &self.explained(status)))
     }
 
-    /// A diverged member closes gRPC connections without a response. Returns the status that release 0.4.0 sends instead, so
-    /// that callers treat both releases alike.
+    /// A diverged member closes gRPC connections without a response. Returns a status with its reason instead.
     fn explained(&self, status: tonic::Status) -> tonic::Status {
         let is_closed =
             std::error::Error::source(&status).is_some_and(|cause| Reason::of(cause) == Reason::Unresponsive);

@@ -6,6 +6,8 @@ use std::time::Duration;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::proto::rr::RData;
 
+use crate::command::runtime;
+
 /// The services that etcd looks up: members with TLS, and without.
 const SERVICES: [&str; 2] = ["_etcd-server-ssl._tcp", "_etcd-server._tcp"];
 /// Time limit for both lookups.
@@ -23,10 +25,7 @@ pub(crate) struct SrvTarget {
 /// # Errors
 /// When no name server responds. A domain without records returns an empty list.
 pub(crate) fn srv_targets(domain: &str) -> Result<Vec<SrvTarget>, SrvError> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| SrvError::Resolver(Arc::new(error)))?;
+    let runtime = runtime::current_thread().map_err(|error| SrvError::Resolver(Arc::new(error)))?;
     let lookup = async {
         let resolver = TokioResolver::builder_tokio()
             .and_then(hickory_resolver::ResolverBuilder::build)

@@ -1,10 +1,11 @@
-//! What all commands share: their error type, their locks, confirmations, and the handling of signals.
+//! What all commands share: their error type, their locks, confirmations, signals, and the async runtime.
 
 pub(crate) mod confirm;
 mod error;
 pub(crate) mod guard;
 pub(crate) mod locks;
 pub(crate) mod rerun;
+pub(crate) mod runtime;
 pub(crate) mod signals;
 
 pub(crate) use error::{CommandError, ErrorKind, Failure};

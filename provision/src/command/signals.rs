@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::command::runtime;
+
 /// Installs handlers for SIGTERM and SIGINT. Either signal then sets the returned flag, and ends the process only after
 /// `timeout`.
 ///
 /// # Errors
 /// When the handlers cannot be installed.
 pub(crate) fn catch_termination(timeout: Duration) -> std::io::Result<Arc<AtomicBool>> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let runtime = runtime::current_thread()?;
     let (mut terminate, mut interrupt) = {
         let _entered = runtime.enter();
         (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?)
@@ -38,7 +40,7 @@ pub(crate) fn catch_termination(timeout: Duration) -> std::io::Result<Arc<Atomic
 /// # Errors
 /// When the handler cannot be installed.
 pub(crate) fn ignore_hangup() -> std::io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let runtime = runtime::current_thread()?;
     let _inside = runtime.enter();
     // The handler stays installed for the lifetime of the process, even without a listener.
     signal(SignalKind::hangup()).map(drop)

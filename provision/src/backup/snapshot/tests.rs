@@ -22,6 +22,7 @@ use super::*;
 use crate::backup::confirmation::Reference;
 use crate::client::{KeyHash, MemberAddress, MemberClient};
 use crate::clock::Deadline;
+use crate::command::runtime;
 use crate::config::{MemberId, Retention};
 use crate::host::clock::doubt::ClockReading;
 use crate::host::server_tool_built as built;
@@ -102,7 +103,7 @@ fn serve(member: MockMember) -> MemberClient {
     let address: SocketAddr = listener.local_addr().expect("address");
     listener.set_nonblocking(true).expect("nonblocking");
     std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime::current_thread();
         runtime.expect("runtime").block_on(async move {
             let listener = tokio::net::TcpListener::from_std(listener).expect("listener");
             loop {

@@ -29,6 +29,7 @@ use object_store::{Error, GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectS
 use transport::HttpTransport;
 
 use crate::clock::Deadline;
+use crate::command::runtime;
 use crate::config::Remote;
 
 /// Timeout for reading a small object.
@@ -75,10 +76,7 @@ impl Store {
     /// # Errors
     /// When the certificates or the credentials cannot be read.
     pub(crate) fn open(remote: &Remote, credentials: Option<&str>) -> Result<Store, StoreError> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(|error| StoreError::Setup(error.to_string()))?;
+        let runtime = runtime::current_thread().map_err(|error| StoreError::Setup(error.to_string()))?;
         let transport = HttpTransport::new(remote)?;
         Ok(Store {
             runtime,

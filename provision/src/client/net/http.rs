@@ -18,6 +18,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use url::Url;
 
+use crate::command::runtime;
 use crate::config::HttpUrl;
 
 /// A server's address and its expected identity.
@@ -137,10 +138,7 @@ impl HttpEndpoint {
     /// # Errors
     /// When there is no complete response in time; the error tells whether a server accepted the connection.
     pub(crate) fn execute(&self, outgoing: &HttpRequest<'_>) -> Result<HttpResponse, HttpError> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(|error| HttpError::exchange_failed(&error))?;
+        let runtime = runtime::current_thread().map_err(|error| HttpError::exchange_failed(&error))?;
         runtime.block_on(self.round_trip(outgoing))
     }
 

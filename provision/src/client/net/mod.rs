@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use dialer::Attempt;
 
+use crate::command::runtime;
 use crate::config::HttpUrl;
 
 pub(crate) use deadline_socket::DeadlineSocket;
@@ -34,7 +35,7 @@ impl From<Duration> for Timeouts {
 /// Opens a blocking TCP connection to the host and port of `url`.
 pub(crate) fn connect(url: &HttpUrl, timeout: Duration) -> io::Result<TcpStream> {
     let host = url.host().bare();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = runtime::current_thread()?;
     runtime.block_on(async {
         let attempt = Attempt::after_lookup(&host, timeout).await?;
         let socket = attempt.tcp(&host, url.port()).await?.into_std()?;

@@ -108,24 +108,17 @@ fn is_only_slow(before: &Disks, after: &Disks, window: Duration) -> bool {
     pairs().any(is_busy) && !pairs().any(is_stuck)
 }
 
-/// See the kernel's `iostats.rst` for the columns.
+/// Without the counters, no busy disk explains a wait.
 fn read_disks() -> Disks {
-    let parse = |line: &str| {
-        let mut words = line.split_whitespace().skip(2);
-        let name = words.next()?.to_owned();
-        let numbers = Vec::from_iter(words.map_while(|word| word.parse::<u64>().ok()));
+    let with_name = |disk: procfs::DiskStat| {
         let counters = DiskCounters {
-            // Reads, writes, discards and flushes.
-            completed: [0, 4, 11, 15].iter().filter_map(|column| numbers.get(*column)).sum(),
-            in_flight: *numbers.get(8)?,
-            busy_millis: *numbers.get(9)?,
+            completed: disk.reads + disk.writes + disk.discards.unwrap_or(0) + disk.flushes.unwrap_or(0),
+            in_flight: disk.in_progress,
+            busy_millis: disk.time_in_progress,
         };
-        Some((name, counters))
+        (disk.name, counters)
     };
-    read(Path::new("/proc"), "diskstats")
-        .lines()
-        .filter_map(parse)
-        .collect()
+    procfs::diskstats().into_iter().flatten().map(with_name).collect()
 }
 
 /// A thread can end at any time, and then waits for nothing.

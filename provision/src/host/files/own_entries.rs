@@ -7,6 +7,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use glob::Pattern;
 use provision_base::text::list_words;
 
 use crate::command::{CommandError, Hint};
@@ -192,16 +193,10 @@ fn is_id(path: &Path) -> bool {
 }
 
 fn matches_any(patterns: &str, name: &OsStr) -> bool {
-    let mut patterns = patterns.split_whitespace();
-    patterns.any(|pattern| matches(pattern.as_bytes(), name.as_encoded_bytes()))
-}
-
-fn matches(pattern: &[u8], name: &[u8]) -> bool {
-    match (pattern, name) {
-        ([b'*', rest @ ..], _) => (0..=name.len()).any(|skipped| matches(rest, &name[skipped..])),
-        ([wanted, rest @ ..], [found, others @ ..]) => (*wanted == b'?' || wanted == found) && matches(rest, others),
-        _ => pattern.is_empty() && name.is_empty(),
-    }
+    let name = name.to_string_lossy();
+    patterns
+        .split_whitespace()
+        .any(|pattern| Pattern::new(pattern).expect("a valid glob").matches(&name))
 }
 
 #[cfg(test)]

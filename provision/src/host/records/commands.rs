@@ -343,10 +343,8 @@ fn shorten(error: &str) -> String {
 /// Unlike a PID, this is never reused. `None` once the process has ended.
 fn process_identity(pid: u32) -> Option<String> {
     let boot = std::fs::read_to_string(crate::paths::BOOT_ID).unwrap_or_default();
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let fields = Vec::from_iter(stat.rsplit_once(')')?.1.split_whitespace());
-    let (state, start_ticks) = (fields.first()?, fields.get(19)?);
-    (*state != "Z").then(|| format!("{pid} {start_ticks} {}", boot.trim()))
+    let stat = procfs::process::Process::new(pid.cast_signed()).ok()?.stat().ok()?;
+    (stat.state != 'Z').then(|| format!("{pid} {} {}", stat.starttime, boot.trim()))
 }
 
 impl CommandRecord {
