@@ -78,9 +78,14 @@ fn print_summary(reports: &[Report], started: Instant) {
 ///   notifications in between: [W1] [W2] [W3] [W4] [W6];
 /// - leases that are renewed through any member, expire under old and new leaders, and end eventually: [E1] [E3] [E4]
 ///   [E6].
+///
+/// With `SIM_SEED=n`, and `SIM_BUG=name` for a planted bug, it runs only that seed, and prints every step.
 #[test]
 fn invariants_hold_under_random_faults() {
-    check_seeds(FIRST_SEEDS);
+    match env_number("SIM_SEED") {
+        Some(seed) => print_trace(&Scenario::from_seed(seed, requested_bug()), usize::MAX),
+        None => check_seeds(FIRST_SEEDS),
+    }
 }
 
 #[test]
@@ -144,14 +149,6 @@ fn check_seeds(seeds: Range<u64>) {
         print_trace(&scenario, TRACE_LINES);
     }
     print_summary(&reports.into_inner().unwrap(), started);
-}
-
-/// With `SIM_SEED=n`, and `SIM_BUG=name` for a planted bug, prints every step.
-#[test]
-fn prints_simulation_trace_if_sim_seed_is_set() {
-    if let Some(seed) = env_number("SIM_SEED") {
-        print_trace(&Scenario::from_seed(seed, requested_bug()), usize::MAX);
-    }
 }
 
 #[test]
