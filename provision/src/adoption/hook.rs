@@ -9,8 +9,8 @@ use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
 use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::output::Output;
 
-/// The server's exit code for data that it cannot use. systemd does not restart it then.
-const EXIT_STORAGE: &str = "3";
+/// The server's exit code after it has lost access to its files.
+const EXIT_FAILED: &str = "1";
 
 pub(super) fn run(hook: Hook, output: &Output) -> Result<Exit, CommandError> {
     let applied = GlobalArguments::for_this_host(ConfigVersion::Applied);
@@ -23,8 +23,7 @@ pub(super) fn run(hook: Hook, output: &Output) -> Result<Exit, CommandError> {
             ownership::before_start(&spec)?;
         }
         Hook::Exit => {
-            // Servers before 0.4.0 report lost access as a failure of the storage.
-            let has_failed = std::env::var("EXIT_STATUS").is_ok_and(|status| status == "1" || status == EXIT_STORAGE);
+            let has_failed = std::env::var("EXIT_STATUS").is_ok_and(|status| status == EXIT_FAILED);
             if has_failed && ownership::after_failure(&spec)? {
                 output.line(&format!(
                     "Another program has changed the owner or the mode of {}. The member has its data back, and starts again. To avoid such restarts, remove this host from the tool that installed etcd.",

@@ -10,7 +10,7 @@ use crate::host::server::server_tool::ExportWith;
 use crate::host::{ServerTool, chown_like, file_error, remove_if_present, sync_parent, tree_bytes};
 use crate::output::Output;
 
-/// The file that marks a backup. Releases up to 0.4.0 ignore it.
+/// The file that marks a backup.
 const MARKER: &str = "BEFORE-UPGRADE";
 const EXPORT_PREFIX: &str = "before-upgrade-from-";
 

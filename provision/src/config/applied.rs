@@ -6,7 +6,7 @@ use toml::{Table, Value};
 
 use super::{Layer, flatten_layers};
 
-/// The first line of `applied.toml`. It is a comment, so that release 0.5.0 can still read the file.
+/// The first line of `applied.toml`. Release 0.5.0 and earlier ones have not written it.
 pub(crate) const APPLIED_HEADER: &str =
     "# The settings that provision has applied, with the defaults of release 0.6.0.";
 

@@ -368,7 +368,7 @@ impl<'a> Context<'a> {
     }
 
     /// Excludes the other runs, if this one changes hosts. Returns whether it has waited for one.
-    pub(super) fn lock_run(&mut self) -> Result<bool, CommandError> {
+    fn lock_run(&mut self) -> Result<bool, CommandError> {
         if !self.options.takes_locks {
             return Ok(false);
         }

@@ -20,7 +20,7 @@ use crate::host::{
 use crate::paths::{SERVER_UNIT, SERVICE_ACCOUNT};
 
 const DROP_IN_FILE: &str = "/etc/systemd/system/holdfast.service.d/10-adopted.conf";
-/// The `-` keeps the member working with an earlier release of provision, which lacks the flag.
+/// With the `-`, a failed hook does not fail the unit. [`is_hooks_drop_in`] recognises only this exact text.
 const HOOKS: &str = "\
 [Service]
 # These take the data back from etcd's installer, as root and outside the sandbox.

@@ -26,7 +26,7 @@ pub(crate) struct AdoptionRecord {
     /// The names of the cluster's members at that time, by ID. Earlier releases of provision did not record them.
     #[serde(default, with = "decimal_keys")]
     pub(crate) members: BTreeMap<MemberId, String>,
-    /// The operator's timers that the takeover turns off. Releases before 0.6.0 ignore this key.
+    /// The operator's timers that the takeover turns off. Absent before 0.6.0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) defrag_timers: Vec<String>,
 }

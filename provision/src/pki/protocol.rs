@@ -50,7 +50,6 @@ pub(super) struct SigningRequest {
     pub(super) stage: Option<CaStage>,
 }
 
-/// A signing host of an earlier release treats every request as [`Purpose::Sign`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Purpose {
     #[default]
@@ -61,7 +60,7 @@ pub(super) enum Purpose {
     RetireOldKeys,
     /// The sender is an application, and `host` is its name.
     Application,
-    /// A member asks for what the members share. Release 0.5.0 refuses this.
+    /// A member asks for what the members share.
     Share,
 }
 

@@ -25,8 +25,6 @@ use crate::desired::render::PEER_COMMON_NAME;
 const NAMES_MAX: usize = 64;
 /// How long this host's member may take to list the members. Its last list is used otherwise.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Assumed for a host of an earlier release, which does not send its port.
-const DEFAULT_PEER_PORT: u16 = 2380;
 
 /// A well-formed request.
 struct Signing<'a> {
@@ -296,11 +294,7 @@ impl<'a> Signing<'a> {
 
     /// The first name of a peer certificate is the advertised one.
     fn peer_address(&self, peer: &LeafCertificate) -> Option<String> {
-        Some(format!(
-            "{}:{}",
-            peer.names.first()?,
-            self.request.peer_port.unwrap_or(DEFAULT_PEER_PORT)
-        ))
+        Some(format!("{}:{}", peer.names.first()?, self.request.peer_port?))
     }
 
     fn describe(&self, granted: &GrantedCertificates) -> String {

@@ -20,16 +20,25 @@ impl Remote {
     /// Fails unless the host has the `provision` of this release, or gets it with the run's package.
     pub(crate) fn require_own_release(&self) -> Result<(), CommandError> {
         let machine = self.machine();
-        let Some(other) = machine.other_release().filter(|_| self.staged_package().is_none()) else {
+        let Some(other) = machine.other_release() else {
             return Ok(());
         };
 
         let own = version::release(version::current());
+        let upgrade = if version::is_too_old(other) {
+            Hint::text(format!(
+                "to give it release {own}, first deploy release {} with the provision of that release",
+                version::OLDEST_COMPATIBLE
+            ))
+        } else if self.staged_package().is_some() {
+            return Ok(());
+        } else {
+            Hint::run(
+                format!("to give it release {own}, name that package in deploy.packages, and run"),
+                shell_command!["provision", "deploy", deployed::file_argument()],
+            )
+        };
         let cause = format!("its provision is of release {other}, but this one is of release {own}");
-        let upgrade = Hint::run(
-            format!("to give it release {own}, name that package in deploy.packages, and run"),
-            shell_command!["provision", "deploy", deployed::file_argument()],
-        );
         Err(self
             .error(Exit::RefusedForSafety, &cause)
             .hint(Hint::text(format!(

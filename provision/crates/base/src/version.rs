@@ -4,6 +4,10 @@
 
 use std::sync::OnceLock;
 
+/// The oldest release from which a host can be upgraded, and to which it can go back. The package's `preinst` has it
+/// too. Stored data of any release stays readable.
+pub const OLDEST_COMPATIBLE: &str = "0.6.0";
+
 static CURRENT: OnceLock<&str> = OnceLock::new();
 
 /// Sets the version of this build. `main` passes it in, so that a new commit does not recompile the libraries.
@@ -36,6 +40,12 @@ pub fn is_older(version: &str, other: &str) -> bool {
     sort_key(version) < sort_key(other)
 }
 
+/// Whether this build does not work with the programs of `version`.
+#[must_use]
+pub fn is_too_old(version: &str) -> bool {
+    is_older(version, OLDEST_COMPATIBLE)
+}
+
 /// Splits a version into pairs of a text and a number, as in deb-version(7). In a text, `~` sorts before the end, and
 /// letters sort before other characters.
 fn sort_key(mut version: &str) -> Vec<(Vec<i32>, u128)> {
@@ -61,6 +71,17 @@ fn sort_key(mut version: &str) -> Vec<(Vec<i32>, u128)> {
 mod tests {
     use super::*;
     use crate::subprocess::Subprocess;
+
+    #[test]
+    fn only_releases_before_the_oldest_compatible_one_are_too_old() {
+        assert!(is_too_old("0.5.0+20270105134336.g364454fa"));
+        for version in [OLDEST_COMPATIBLE, &format!("{OLDEST_COMPATIBLE}+1.gabc"), current()] {
+            assert!(!is_too_old(version), "{version}");
+        }
+
+        let preinst = include_str!("../../../../packaging/debian/preinst");
+        assert!(preinst.contains(&format!("\noldest_compatible={OLDEST_COMPATIBLE}\n")));
+    }
 
     #[test]
     fn later_commit_sorts_later_here_and_for_dpkg() {

@@ -14,7 +14,7 @@ use crate::checks::has_data;
 use crate::client::{MemberAddress, MemberClient};
 use crate::command::{CommandError, shell_command};
 use crate::config::Spec;
-use crate::existing_etcd::{AdoptionRecord, EtcdServer, purge_guard};
+use crate::existing_etcd::EtcdServer;
 use crate::exit_code::Exit;
 use crate::host::facts::recorded_state;
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
@@ -55,7 +55,6 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &HookArguments, output: &
 
     match arguments.event {
         Event::Installed => {
-            hook.guard_against_purge();
             hook.installed()?;
             remove_if_present(Path::new(paths::REPLACED_BINARY))?;
         }
@@ -128,19 +127,6 @@ struct Hook<'a> {
 impl Hook<'_> {
     fn say(&self, text: &str) {
         self.output.line(&format!("holdfast: {text}"));
-    }
-
-    /// Release 0.5.0 has left an adopted member unguarded.
-    fn guard_against_purge(&self) {
-        let guarded = AdoptionRecord::completed().and_then(|adoption| match adoption {
-            Some(_) => purge_guard::install_if_missing(self.spec, true),
-            None => Ok(()),
-        });
-        if let Err(error) = guarded {
-            self.say(&format!(
-                "warning: do not purge etcd's package before provision apply: {error}"
-            ));
-        }
     }
 
     fn installed(&self) -> Result<(), CommandError> {

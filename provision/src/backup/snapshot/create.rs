@@ -293,7 +293,7 @@ fn download_snapshot(client: &mut MemberClient, path: &Path, options: &BackupOpt
         )));
     }
 
-    // The tools of release 0.5.0 take a file of another size for a database without a hash.
+    // The tool would refuse this too, but with advice for a file that an operator has copied.
     if size <= TRAILER_BYTES || size % PAGE_ALIGNMENT != TRAILER_BYTES {
         return Err(BackupError::InvalidSnapshot(format!(
             "{size} bytes are not a multiple of the page size plus a hash"

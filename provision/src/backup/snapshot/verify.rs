@@ -186,26 +186,8 @@ pub(super) fn digest_snapshot(
     snapshot: &Path,
     deadline: Deadline,
 ) -> Result<SnapshotDigests, BackupError> {
-    match tool.digest_snapshot(snapshot, deadline.remaining()) {
-        Err(error) if error.is_usage() => {}
-        digests => return digests.map_err(classify_tool_error),
-    }
-
-    // The outgoing server verifies the backup before an upgrade. Releases up to 0.5.0 need three tools for that.
-    let status = tool
-        .snapshot_status(snapshot, deadline.remaining())
-        .map_err(classify_tool_error)?;
-    tool.check_snapshot(snapshot, deadline.remaining())
-        .map_err(classify_tool_error)?;
-    let key_hash = tool
-        .key_hash(snapshot, None, deadline.remaining())
-        .map_err(classify_tool_error)?;
-    Ok(SnapshotDigests {
-        sha256: hash_file(snapshot).map_err(file_error("read", snapshot.display()))?,
-        pairs: status.pairs,
-        content_hash: status.hash,
-        key_hash,
-    })
+    tool.digest_snapshot(snapshot, deadline.remaining())
+        .map_err(classify_tool_error)
 }
 
 fn classify_tool_error(error: ToolError) -> BackupError {

@@ -149,7 +149,7 @@ pub(crate) fn run(arguments: &DeployArguments, output: &Output) -> Result<Exit, 
     if arguments.downgrade {
         let file = arguments.read_file()?;
         if let Some(package) = going_back::earlier_package(&file) {
-            return going_back::prepare(file, &package, arguments.options(), output);
+            return Err(going_back::refusal(&package).before_any_change());
         }
     }
 

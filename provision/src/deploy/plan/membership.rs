@@ -303,7 +303,7 @@ impl<'a> Planner<'a, '_> {
             checks::of_new_settings(self.plan, &serving, hosts);
         }
 
-        // The server of an earlier release cannot serve TLS and plain connections on one port.
+        // An upgrade may be rolled back, so it ends before the rounds of restarts that secure the cluster.
         let gains_tls =
             |host: &&Host| host.spec().tls.is_on() && host.present.as_ref().is_some_and(|spec| !spec.tls.is_on());
         let is_being_secured = securing::is_under_way(hosts) || serving.iter().any(gains_tls);

@@ -21,7 +21,7 @@ pub(crate) fn describe_last_reclaim(record: ReclaimRecord, last_defrag: Option<L
         )
     };
     let last = match (record, of_defrag) {
-        (ReclaimRecord::NotKept, _) => return unknown("etcd and releases before 0.5.0 do not report it"),
+        (ReclaimRecord::NotKept, _) => return unknown("etcd does not report it"),
         (ReclaimRecord::Unavailable, _) => return unknown("the server's metrics cannot be read"),
         (ReclaimRecord::Empty, None) => return "no space was reclaimed since the server's record began".to_owned(),
         (ReclaimRecord::Last(reclaim), Some(later)) if later.unix_seconds > reclaim.unix_seconds => later,

@@ -19,10 +19,10 @@ pub(crate) struct State {
     pub(crate) files: BTreeMap<String, Sha256Hex>,
     /// The hash of everything that the running server was started with.
     pub(crate) server_started_with: Option<Sha256Hex>,
-    /// The hash of its unit alone, which a reload cannot change. Releases before 0.3.0 drop this key.
+    /// The hash of its unit alone, which a reload cannot change. Absent before 0.3.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) server_unit: Option<Sha256Hex>,
-    /// The units that the last finished run wanted enabled. Releases before 0.3.0 drop this key.
+    /// The units that the last finished run wanted enabled. Absent before 0.3.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) enabled_units: Option<Vec<String>>,
     /// A run that started and did not finish. Any of its changes may have been made on the host.
@@ -30,18 +30,18 @@ pub(crate) struct State {
     /// This host's cluster membership; absent for a single member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster: Option<ClusterRecord>,
-    /// Whether this host has had a store, or was asked to create one. Releases before 0.3.0 drop this key.
+    /// Whether this host has had a store, or was asked to create one. Absent before 0.3.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) has_had_store: Option<bool>,
-    /// Releases before 0.5.0 drop this key.
+    /// Absent before 0.5.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) fixed_access: Option<FixedAccess>,
-    /// The protections that the last finished run had on, in case the applied settings are deleted. Releases before
-    /// 0.5.0 drop this key.
+    /// The protections that the last finished run had on, in case the applied settings are deleted. Absent before
+    /// 0.5.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) protections: Option<Vec<String>>,
     /// Whether the operator's files were last applied with TLS and authentication as their defaults, in case the applied
-    /// settings are deleted. Releases before 0.6.0 drop this key.
+    /// settings are deleted. Absent before 0.6.0.
     #[serde(default)]
     pub(crate) has_closed_defaults: bool,
 }

@@ -38,7 +38,7 @@ pub(crate) struct PreviousServer {
 }
 
 impl PreviousServer {
-    /// `None` if no upgrade is recorded, or its binary was removed. Releases up to 0.4.0 do that without knowing the record.
+    /// `None` if no upgrade is recorded, or its binary was removed.
     pub(crate) fn read() -> Result<Option<PreviousServer>, HostError> {
         let record: Option<PreviousServer> = state_file::read(Path::new(paths::PREVIOUS_SERVER))?;
         Ok(record.filter(|record| record.binary.exists()))

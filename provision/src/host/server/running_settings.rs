@@ -29,7 +29,7 @@ pub(crate) struct RunningSettings {
 }
 
 impl RunningSettings {
-    /// `None` if the server is stopped, or cannot reload because it or its unit is older than 0.3.0.
+    /// `None` if the server is stopped, or its unit is from before 0.3.0.
     pub(crate) fn read(host: &dyn Host) -> Option<RunningSettings> {
         let Entry::File { content, .. } = host.entry(RUNNING_SETTINGS).ok()? else {
             return None;

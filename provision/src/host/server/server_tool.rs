@@ -45,10 +45,9 @@ pub(crate) struct EffectiveSettings {
 /// The output of `holdfast snapshot status` for a valid backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub(crate) struct SnapshotStatus {
-    /// The hash over all buckets.
     pub(crate) hash: u32,
     pub(crate) revision: u64,
-    /// The number of key-value pairs in all buckets.
+    /// The number of keys that exist.
     #[serde(rename = "totalKey")]
     pub(crate) pairs: u64,
 }
@@ -211,11 +210,6 @@ impl ToolError {
         }
     }
 
-    /// Whether the tool rejects its command line.
-    pub(crate) fn is_usage(&self) -> bool {
-        matches!(self, ToolError::Child(SubprocessError::Failed { code: Some(2), .. }))
-    }
-
     /// Whether the tool found damage, as opposed to a failure of the tool itself.
     pub(crate) fn is_corruption(&self) -> bool {
         matches!(self, ToolError::Child(SubprocessError::Failed { code: Some(3), .. }))
@@ -233,15 +227,10 @@ impl ServerTool {
         &self.program
     }
 
-    /// Opens a backup, verifies its hash and pages, and hashes and counts its pairs.
+    /// Opens a backup, verifies its hash and pages, and counts the keys that exist.
     ///
     /// # Errors
     /// When the backup is damaged, or the tool cannot be run.
-    pub(crate) fn snapshot_status(&self, file: &Path, timeout: Duration) -> Result<SnapshotStatus, ToolError> {
-        self.json(&["snapshot", "status", "-w", "json"], file, timeout)
-    }
-
-    /// Like [`ServerTool::snapshot_status`], but counts only the keys that exist.
     pub(crate) fn current_status(&self, file: &Path, timeout: Duration) -> Result<SnapshotStatus, ToolError> {
         self.json(&["snapshot", "status", "--current-keys", "-w", "json"], file, timeout)
     }

@@ -29,7 +29,6 @@ use crate::invocation::prepare::{WhenMissing, configuration, lock_host};
 use crate::maintenance::rolling::{self, GateStep, LiveCluster, LocalOperation, RollingError, find_blockers, turn};
 use crate::output::{Output, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
-use crate::pki::commands::token::start_signing;
 use crate::version;
 
 const PHASE: &str = "upgrade";
@@ -96,15 +95,6 @@ pub(crate) fn run(
 ) -> Result<Exit, CommandError> {
     let configuration = configuration(global, WhenMissing::Refuse)?;
     let spec = &configuration.spec;
-    let environment = std::fs::read_to_string(paths::ENVIRONMENT_FILE).unwrap_or_default();
-    if would_require_client_certs(spec, &environment) {
-        let text = format!(
-            "tls.client_auth is false, but {} was written by an earlier version, and with it this server would \
-             reject clients without a certificate",
-            paths::ENVIRONMENT_FILE
-        );
-        return Err(CommandError::usage(text).hint(Hint::run("first", shell_command!["provision", "apply"])));
-    }
     let endpoint = MemberAddress::local(spec);
     let installed = PathBuf::from(paths::SERVER_BINARY);
     let new = if arguments.back {
@@ -115,6 +105,7 @@ pub(crate) fn run(
     // A server that crashes or hangs while it starts serves nobody, and its turn would never come.
     let is_stuck = arguments.back && systemd::server_state(SERVER_UNIT)?.active_state == "activating";
     let running = if is_stuck { None } else { ServerBinary::running()? };
+    running.iter().chain([&new]).try_for_each(refuse_too_old)?;
     // A version on trial is not proven, so the return to the selected one is not a downgrade.
     let proven = running.clone().filter(|_| !ServerBinary::is_on_trial());
     let present = proven.or_else(ServerBinary::selected);
@@ -131,7 +122,7 @@ pub(crate) fn run(
         return Err(CommandError::refused(text).hint(rerun::hint("to go back", &["--downgrade"])));
     }
 
-    let has_outdated_services = restart_outdated_services(spec, arguments.plan, output)?;
+    let has_outdated_services = restart_outdated_services(arguments.plan, output)?;
     let Some(old) = running else {
         return start_stopped_server(global, arguments, spec, new, output);
     };
@@ -245,6 +236,20 @@ pub(crate) fn run(
     Ok(Exit::Done)
 }
 
+fn refuse_too_old(server: &ServerBinary) -> Result<(), CommandError> {
+    if !version::is_too_old(&server.version) {
+        return Ok(());
+    }
+    let cause = format!(
+        "this provision does not work with a server of version {}",
+        server.version
+    );
+    Err(CommandError::refused(cause).hint(Hint::text(format!(
+        "install release {}, and run this command with its provision",
+        version::OLDEST_COMPATIBLE
+    ))))
+}
+
 fn previous_binary() -> Result<ServerBinary, CommandError> {
     let Some(previous) = PreviousServer::read()? else {
         let purpose = format!("to run another binary, such as one in {}", paths::PROGRAMS_DIR);
@@ -263,16 +268,11 @@ fn show_way_forward(output: &Output) {
 
 /// Restarts the services that still run a replaced `provision`, and returns whether there are any. They serve no
 /// clients, so they need not wait for this host's turn.
-fn restart_outdated_services(spec: &Spec, is_plan: bool, output: &Output) -> Result<bool, HostError> {
+fn restart_outdated_services(is_plan: bool, output: &Output) -> Result<bool, HostError> {
     let mut host = RealHost::open(None)?;
     let mut has_outdated = false;
     for name in [ARCHIVE_UNIT, PKI_UNIT] {
         let unit = host.unit(name)?;
-
-        // The signer of release 0.5.0 has exited on a host that has got the CA's key just before its upgrade.
-        if name == PKI_UNIT && unit.enabled && !unit.active && !is_plan {
-            start_signing(spec, output);
-        }
         if !(unit.active && unit.is_outdated) {
             continue;
         }
@@ -286,14 +286,6 @@ fn restart_outdated_services(spec: &Spec, is_plan: bool, output: &Output) -> Res
         output.log(status, PHASE, &format!("restart {name}"), json!({ "unit": name }));
     }
     Ok(has_outdated)
-}
-
-/// Whether the server would require client certificates although the configuration does not ask for them. Earlier
-/// versions always wrote the client CA into the environment file, and a server with a client CA requires a certificate
-/// from every client.
-fn would_require_client_certs(spec: &Spec, environment: &str) -> bool {
-    let sets_trusted_ca = |line: &str| line.starts_with("ETCD_TRUSTED_CA_FILE=");
-    spec.tls.is_on() && !spec.tls.client_auth && environment.lines().any(sets_trusted_ca)
 }
 
 /// Completes an interrupted run: the version on trial stays if all members are healthy.
@@ -453,24 +445,5 @@ impl LocalOperation for BinarySwap<'_> {
         // version for proven. The same holds after a failed stop.
         start(|| self.old.select_for_trial(), self.endpoint, timeout)?;
         Ok(self.old.select()?)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::parse;
-
-    #[test]
-    fn stale_trusted_ca_without_client_auth_is_detected() {
-        let old = "# x\nETCD_TRUSTED_CA_FILE=\"/etc/holdfast/pki/ca.crt\"\n";
-        for (tls, environment, expected) in [
-            ("mode = \"files\"\nclient_auth = false", old, true),
-            ("mode = \"files\"\nclient_auth = false", "", false),
-            ("mode = \"files\"", old, false),
-        ] {
-            let spec = parse(&format!("[tls]\n{tls}\n"), None).expect("good");
-            assert_eq!(would_require_client_certs(&spec, environment), expected, "{tls}");
-        }
     }
 }

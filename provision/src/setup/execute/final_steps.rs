@@ -83,7 +83,7 @@ pub(crate) fn execute(
         output.log(outcome.0, phase, &outcome.1, json!({ "action": action }));
     }
 
-    // This is no step of the plan, which could not converge while the other members run release 0.5.0.
+    // This is no step of the plan, which could not converge while no other member gives the key.
     if request.starts_member() {
         sharing::become_signer(&prepared.configuration.spec, sharing::NEW_MEMBER_WAIT, output);
     } else if !request.is_reload() {

@@ -17,7 +17,7 @@ use self::phase_summary::PhaseSummary;
 use self::steps::ExecutedStep;
 pub(crate) use self::steps::{ApplyError, execute, record_cluster, request_store};
 use self::turn::Turn;
-use super::observe::{status_with_leader, store};
+use super::observe::status_with_leader;
 use super::plan::{Plan, Step};
 use super::{Checks, Converged, Request, founding};
 use crate::backup::ahead;
@@ -237,8 +237,6 @@ fn verify_serving(prepared: &mut PreparedTarget, plan: &Plan) -> Result<client::
         }
         return Err(refusal);
     }
-    // A server of an earlier release leaves the request.
-    remove_if_present(&store::request_path(prepared))?;
     Ok(status)
 }
 

@@ -137,18 +137,10 @@ impl SpaceState {
         &self,
         remaining: &dyn Fn(&MemberStatus) -> ByteSize,
     ) -> Result<Vec<WriteRefusal>, MemberError> {
-        let refusing = self
+        let fits_quota = self
             .members
             .iter()
-            .filter(|member| !member.conditions.filling.is_empty());
-        let marks = refusing.map(|member| member.conditions.guard_mark_percent);
-        let Some(mark) = marks.min().flatten() else {
-            return Ok(Vec::new());
-        };
-        let is_below_mark = self
-            .members
-            .iter()
-            .all(|member| is_below(remaining(&member.status), mark, member.quota));
+            .all(|member| is_below(remaining(&member.status), 100, member.quota));
         let has_room = self.all_below(BELOW_GROWTH_END_PERCENT, remaining);
 
         let filling = self.members.iter().flat_map(|member| &member.conditions.filling);
@@ -156,7 +148,7 @@ impl SpaceState {
         let prefixes: BTreeSet<&[u8]> = refused.map(|filling| &filling.prefix[..]).collect();
         let mut released = Vec::new();
         for prefix in prefixes {
-            if is_below_mark || has_room && self.has_much_history(prefix)? {
+            if fits_quota || has_room && self.has_much_history(prefix)? {
                 released.push(WriteRefusal::Guard {
                     prefix: prefix.escape_ascii().to_string(),
                 });

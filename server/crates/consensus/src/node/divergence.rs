@@ -144,7 +144,7 @@ impl Node {
             return Ok(());
         }
 
-        // A follower of 0.3.0 or earlier responds to the report as to any heartbeat, so there is at most one in each tick.
+        // At most one report in each tick, however many acknowledgements arrive.
         if !message.reject && !std::mem::replace(&mut self.has_reported_divergence, true) {
             self.raw.raft.msgs.push(Message {
                 msg_type: MessageType::MsgHeartbeat,
