@@ -28,7 +28,7 @@ use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
 use crate::invocation::prepare::{Configuration, WhenMissing, configuration};
 use crate::paths;
 use crate::pki::{
-    ApplicationDir, Applications, CaCopy, CertDir, FileOwner, LeafCertificate, TokenStore, verify_key_pair,
+    ApplicationDir, ApplicationsRecord, CaCopy, CertDir, FileOwner, LeafCertificate, TokenStore, verify_key_pair,
 };
 use crate::survey::Ancestor;
 
@@ -157,7 +157,7 @@ fn read_pki_file(host: &FrozenHost, spec: &Spec, name: &str, file: &Path) {
             let trust = pki.trust().expect("readable").expect("a CA");
             assert_eq!(trust.fingerprints(), [pki.authority().expect("a CA").fingerprint()]);
         }
-        "authority/applications.json" => assert_complete(file, Applications::read(&pki)),
+        "authority/applications.json" => assert_complete(file, ApplicationsRecord::read(&pki)),
         "authority/tokens.json" => assert_complete(file, TokenStore::read(&pki)),
         "authority/lock" => assert_eq!(text(file), ""),
         "clock.json" => assert_complete(file, state_file::read::<ClockRecord>(&pki.path().join(CLOCK_RECORD))),

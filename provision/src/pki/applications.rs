@@ -24,7 +24,7 @@ pub(crate) struct Applications {
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct ApplicationsRecord {
+pub(crate) struct ApplicationsRecord {
     #[serde(flatten)]
     list: Applications,
     /// Of two members' lists, the one with the higher number is newer. Absent before 0.6.0.
@@ -49,7 +49,7 @@ impl Applications {
 }
 
 impl ApplicationsRecord {
-    pub(super) fn read(dir: &CertDir) -> Result<ApplicationsRecord, PkiError> {
+    pub(crate) fn read(dir: &CertDir) -> Result<ApplicationsRecord, PkiError> {
         Ok(state_file::read(&dir.authority_path(APPLICATIONS_FILE))?.unwrap_or_default())
     }
 

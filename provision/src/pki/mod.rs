@@ -47,6 +47,8 @@ mod token;
 
 pub(crate) use crate::host::clock::doubt::ClockReading;
 pub(crate) use application_dir::{ApplicationDir, ApplicationSettings, client_env};
+#[cfg(test)]
+pub(crate) use applications::ApplicationsRecord;
 pub(crate) use applications::{APPLICATIONS_FILE, Applications};
 pub(crate) use authority::{CertificateAuthority, CertificateSpec};
 pub(crate) use ca_copy::CaCopy;
