@@ -52,6 +52,7 @@ use crate::client::{MemberAddress, MemberClient};
 use crate::clock;
 use crate::command::{CommandError, ErrorKind, Hint, ShellCommand};
 use crate::config::{Cluster, Spec, TimeSpan, exposure};
+use crate::desired::ARCHIVE_UNIT;
 use crate::exit_code::Exit;
 use crate::host::{Host, HostError, UnitAction, remove_if_present};
 use crate::invocation::arguments::GlobalArguments;
@@ -256,6 +257,9 @@ fn start_as_baked(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
         missing.issue()?;
     }
     prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Start)?;
+    if prepared.facts.unit(ARCHIVE_UNIT).enabled {
+        prepared.host.act_on_unit(ARCHIVE_UNIT, UnitAction::Start)?;
+    }
 
     if !spec.clients.is_empty() {
         single_host::execute(&spec, Some(&[]), output)?;
