@@ -293,7 +293,7 @@ impl BootTest<'_> {
             });
             plan.disks = disks;
             plan.credentials = credentials;
-            plan.short_credentials = short_credentials;
+            plan.short_credentials.extend(short_credentials);
         })
     }
 

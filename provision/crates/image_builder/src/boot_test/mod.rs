@@ -211,7 +211,7 @@ impl<'a> BootTest<'a> {
             network: None,
             disks: Vec::new(),
             credentials: Vec::new(),
-            short_credentials: Vec::new(),
+            short_credentials: self.accelerator.tuning(),
             volatile: true,
         };
         customize(&mut plan);
@@ -262,7 +262,8 @@ impl<'a> BootTest<'a> {
             Firmware::Bios
         });
         let is_secure = matches!(firmware, Firmware::SecureUefi { .. });
-        let started = self.boot("uefi", disk, firmware, |_| {});
+        // Without the tuning, so that one boot has exactly the image's own settings.
+        let started = self.boot("uefi", disk, firmware, |plan| plan.short_credentials.clear());
         let Some(mut started) = self.record_start("uefi", started) else {
             return;
         };

@@ -90,6 +90,15 @@ impl Accelerator {
         }
     }
 
+    /// The systemd credentials that make a guest for trials faster. They last for one boot.
+    pub(crate) fn tuning(self) -> Vec<(&'static str, String)> {
+        match self {
+            Self::Kvm => Vec::new(),
+            // With ASLR, QEMU translates a program and its libraries again for each process.
+            Self::Tcg => vec![("sysctl.extra", "kernel.randomize_va_space = 0\n".to_owned())],
+        }
+    }
+
     /// Timeout for a guest to boot and respond: ten times what an idle host needs, because tests share the host.
     pub(crate) fn boot_timeout(self) -> Duration {
         match self {

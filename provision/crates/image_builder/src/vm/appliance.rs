@@ -176,7 +176,7 @@ fn machine_plan(
         network: None,
         disks: Vec::new(),
         credentials: Vec::new(),
-        short_credentials: vec![skip_speed_checks()],
+        short_credentials: [vec![skip_speed_checks()], accelerator.tuning()].concat(),
         volatile: false,
     }
 }

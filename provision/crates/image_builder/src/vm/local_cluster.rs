@@ -181,7 +181,7 @@ fn boot(
                 serial: "seed".to_owned(),
             }],
             credentials: Vec::new(),
-            short_credentials: Vec::new(),
+            short_credentials: accelerator.tuning(),
             volatile: false,
         };
         let vm = if let Some(vm) = running {
