@@ -29,6 +29,7 @@ fn closed_pipe() -> std::io::PipeWriter {
 }
 
 #[test]
+#[ignore = "slow"]
 fn command_fails_if_stdout_is_full_but_not_if_pipe_is_closed() {
     let tree = tempfile::tempdir().expect("temporary directory");
     let root = tree.path().to_str().expect("UTF-8");

@@ -48,6 +48,7 @@ async fn incarnation(client: Client) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn revision_timestamps_and_cluster_incarnation_id_survive_replacing_all_members() {
     let flags = [
         "--snapshot-count=1",

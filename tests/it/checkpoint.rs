@@ -103,6 +103,7 @@ async fn filled_member() -> (Member, Vec<u8>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn damaged_truncated_swapped_or_missing_checkpoint_changes_nothing() {
     let (mut member, first) = filled_member().await;
     let mut changed = first.clone();

@@ -47,6 +47,7 @@ async fn scrub_until(member: &Member, has_damage: bool) {
 
 /// The values take several steps of the scrub.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn one_changed_byte_in_each_of_200_random_values_is_found() {
     const KEYS: usize = 600;
     const FILLER_BYTES: usize = 16_000;

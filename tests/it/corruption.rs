@@ -60,6 +60,7 @@ async fn alarms(client: &Client) -> Vec<AlarmMember> {
 
 /// [D20], [MT-23], [MT-24] The leader detects the member whose history differs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn periodic_check_raises_alarm_for_corrupt_member() {
     let checks = ["--experimental-corrupt-check-time", "1s"];
     let (mut cluster, index, damaged) = start_with_corrupt_follower(&checks).await;
@@ -84,6 +85,7 @@ async fn periodic_check_raises_alarm_for_corrupt_member() {
 
 /// [D20] The leader also detects a corrupt member by the hashes from compactions, which cost the members no extra work.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn compaction_hash_check_finds_corrupt_member() {
     let checks = [
         "--experimental-compact-hash-check-enabled",

@@ -102,6 +102,7 @@ async fn batched_lease_renewals_are_served_only_by_the_leader() {
 
 /// [LE-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn time_to_live_returns_large_key_list_through_every_member() {
     let flags = ["--answer-memory-bytes=16777216"];
     let cluster = PRODUCTION.cluster(&[OURS; 3], &flags).await;

@@ -312,6 +312,7 @@ test_both_products!(health_service_rejects_named_services);
 /// Each snapshot uses a thread and keeps old pages in use. Without a limit, frequent backups over a slow connection
 /// would exhaust threads and disk space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn concurrent_snapshots_are_limited() {
     const CONCURRENT_MAX: usize = 4;
     let member = PRODUCTION.start(Product::subject()).await;

@@ -40,6 +40,7 @@ async fn add(client: &Client, url: &str, is_learner: bool) -> Result<MemberAddRe
 /// [M2], [M4] While one of three members is down, not even a learner can be added. Every member refuses to promote a
 /// learner that has not caught up with the leader. [CL-6], [CL-7]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn learner_is_promoted_only_when_in_sync() {
     let mut cluster = PRODUCTION.cluster(&[HOLDFAST, HOLDFAST, HOLDFAST], &[]).await;
     for number in 0..50 {

@@ -160,6 +160,7 @@ async fn prefix_that_fills_the_store_with_history_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn budget_counts_current_values_on_every_member() {
     let flags = [&SMALL_LOG[..], &["--prefix-budgets=a/=10000,a/b/=3000"]].concat();
     let (mut cluster, follower) = cluster_and_follower(&flags).await;

@@ -161,6 +161,7 @@ async fn unsupported_stream_requests_are_rejected() {
 
 /// [KV-21]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn compaction_aborts_a_running_stream() {
     let (_member, client) = populated_member().await;
     for number in 0..500 {

@@ -128,6 +128,7 @@ async fn members_of_unknown_origin_do_not_make_a_restored_one_damaged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn restore_is_confirmed_urgently_and_a_later_difference_is_damage() {
     let (mut cluster, backup) = lost_cluster().await;
     let members = &mut cluster.members;

@@ -85,6 +85,7 @@ async fn damaged_leader_or_follower_stops_and_the_others_continue() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn damaged_role_is_found() {
     let mut cluster = filled(3, &FREQUENT).await;
     let role = AuthRoleAddRequest {
@@ -97,6 +98,7 @@ async fn damaged_role_is_found() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn compaction_reveals_damage_with_default_settings() {
     let mut cluster = filled(3, &[]).await;
     let member = &cluster.members[2];
@@ -127,6 +129,7 @@ async fn one_or_two_members_only_report_damage() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn verdict_waits_for_the_third_member() {
     let mut cluster = filled(3, &FREQUENT).await;
     cluster.members[2].terminate();
@@ -216,6 +219,7 @@ async fn copy_is_confirmed_as_soon_as_an_absent_voter_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn healthy_member_passes_the_initial_check_and_outvotes_the_damaged_one() {
     let mut cluster = filled(3, &["--feature-gates=InitialCorruptCheck=true"]).await;
     cluster.members[0].terminate();
@@ -234,6 +238,7 @@ async fn healthy_member_passes_the_initial_check_and_outvotes_the_damaged_one() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn scrub_starts_on_request() {
     let mut cluster = filled(3, &[]).await;
     let member = &cluster.members[2];

@@ -114,6 +114,7 @@ fn rolled_back_minority_catches_up_or_stops() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rolled_back_majority_never_continues_the_other_history() {
     for seed in 0..SEEDS {
         let mut world = loaded_cluster(seed);

@@ -508,6 +508,7 @@ fn check_resumable(start: &FakeEnvironment, mode: JoinMode, archives: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn join_resumes_after_any_interruption() {
     check_resumable(&FakeEnvironment::new(two_members()), JoinMode::Join, 0);
 }

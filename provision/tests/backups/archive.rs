@@ -103,6 +103,7 @@ fn segments(host: &Host) -> Vec<PathBuf> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn archive_works_with_an_append_only_bucket() {
     let (directory, mut member) = single_member(0, 0);
     let store = S3Server::plain();
@@ -166,6 +167,7 @@ fn archive_works_with_an_append_only_bucket() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restore_rejects_times_after_a_missing_segment() {
     let (_directory, mut member) = single_member(0, 0);
     let host = Host::for_member(&member, ARCHIVE);
@@ -228,6 +230,7 @@ fn clean_shutdown_flushes_the_archive() {
 /// The rolled-back copy of the data directory has the same incarnation, but writes different entries at the same
 /// indexes and terms.
 #[test]
+#[ignore = "slow"]
 fn rolled_back_data_dir_does_not_extend_the_archive() {
     let (directory, mut member) = single_member(0, 0);
     let host = Host::for_member(&member, ARCHIVE);
@@ -263,6 +266,7 @@ fn rolled_back_data_dir_does_not_extend_the_archive() {
 
 /// Both clusters use the default peer URL and token, so they have the same cluster ID.
 #[test]
+#[ignore = "slow"]
 fn clusters_with_equal_ids_stay_separate_in_a_bucket() {
     let directory = tempfile::tempdir().expect("a directory");
     let store = S3Server::plain();

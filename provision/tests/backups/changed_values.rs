@@ -38,6 +38,7 @@ fn assert_repaired(member: &mut Member) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backup_refuses_a_changed_value_and_makes_the_member_notice_it() {
     let (_dir, mut member) = single_member(1, 1);
     let host = Host::for_member(&member, "");

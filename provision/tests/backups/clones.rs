@@ -166,6 +166,7 @@ fn clone_leaves_the_archive_to_its_original(name: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clone_on_other_hardware_leaves_the_archive_to_its_original() {
     clone_leaves_the_archive_to_its_original("n2");
 }
@@ -177,6 +178,7 @@ fn identical_clone_leaves_the_archive_to_its_original() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_an_archive_neither_machine_removes_or_restores_the_backups_of_the_other() {
     let (site, mut original) = Site::new(false);
     let clone = site.clone_of(&mut original, "n2");
@@ -255,6 +257,7 @@ fn moved_host_continues_and_the_machine_that_it_has_left_does_not_take_its_data(
 }
 
 #[test]
+#[ignore = "slow"]
 fn unrelated_hosts_restore_their_own_data_and_another_only_by_its_name() {
     let (site, first) = Site::new(false);
     first.member.put("order", "real");

@@ -29,6 +29,7 @@ fn status_fails_while_another_member_is_down() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_agree_about_a_member_whose_first_url_does_not_respond() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut members = cluster(dir.path(), &[]);

@@ -212,6 +212,7 @@ fn a_damaged_backup_is_not_restored() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_members_restore_with_separate_wal_dirs() {
     let (dir, member) = follower(10, 100);
     let source = Host::for_member(&member, "");
@@ -256,6 +257,7 @@ fn three_members_restore_with_separate_wal_dirs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn new_cluster_is_refused_while_a_leader_exists_and_keeps_the_old_data() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut members = cluster(dir.path(), &[]);

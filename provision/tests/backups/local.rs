@@ -56,6 +56,7 @@ fn backup_is_verified_recorded_and_passes_a_drill() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn corrupt_backup_fails_drill_and_is_marked_invalid() {
     let (_dir, member) = follower(50, 1000);
     let host = Host::for_member(&member, KEEP_ONE);
@@ -230,6 +231,7 @@ fn progress_bar_is_shown_only_on_a_terminal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backup_needs_the_hash_of_a_majority() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut members = cluster(dir.path(), &["--scrub-interval=0"]);

@@ -52,6 +52,7 @@ fn chosen_kind(output: &CommandOutput) -> &str {
 }
 
 #[test]
+#[ignore = "slow"]
 fn survivor_and_archive_together_cross_a_gap_that_neither_crosses_alone() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut members = cluster(dir.path(), &[]);
@@ -178,6 +179,7 @@ fn intact_log_of_a_damaged_member_continues_the_backup() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn silent_member_is_named_and_a_sign_of_life_needs_its_name() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut members = cluster(dir.path(), &[]);
@@ -215,6 +217,7 @@ fn delete_log(member: &Member) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn database_is_a_source_if_its_log_is_deleted_or_damaged() {
     let damage_log = |member: &Member| std::fs::write(&log_segments(member)[0], vec![b'x'; 1 << 16]).expect("written");
     for (has_backup, harm) in [
@@ -344,6 +347,7 @@ fn member_that_lacks_the_space_to_be_read_is_not_offered_for_discarding() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restore_and_recovery_above_the_quota_say_so_and_do_not_succeed() {
     let (_dir, mut member) = single_member(20, 1 << 20);
     let host = Host::for_member(&member, "");

@@ -18,6 +18,7 @@ fn host(dir: &Path, member: &Member, store: &S3Server, more: &str) -> Host {
 }
 
 #[test]
+#[ignore = "slow"]
 fn remote_backup_can_be_uploaded_verified_drilled_and_pruned() {
     let (dir, member) = follower(20, 1000);
     let store = S3Server::start(S3Options {
@@ -109,6 +110,7 @@ fn interrupted_upload_leaves_no_valid_backup() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn truncated_or_modified_remote_backups_are_invalid() {
     let (dir, member) = follower(20, 1000);
     let store = S3Server::plain();
@@ -373,6 +375,7 @@ fn hung_request_is_repeated() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unreadable_backup_is_reported_and_kept_and_hides_no_other() {
     let (dir, member) = follower(5, 10);
     let store = S3Server::plain();

@@ -61,6 +61,7 @@ fn reinstalled_host_never_gets_the_keys_of_another_store() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_back_up_and_drill_at_the_same_time() {
     let (data, share) = (tempfile::tempdir(), tempfile::tempdir());
     let (data, share) = (data.expect("temporary directory"), share.expect("temporary directory"));

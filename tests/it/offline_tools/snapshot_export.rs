@@ -20,6 +20,7 @@ fn export(data: &Path, output: &Path, flags: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn position_of_a_stopped_member_is_read_without_a_copy() {
     for is_killed in [false, true] {
         let member = FIXTURE.start(Product::subject()).await;

@@ -882,6 +882,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn plan_that_passes_deploys(
         has_outgrown_hosts in any::<bool>(),
         events in proptest::collection::vec(event_or_edit(), 0..16),

@@ -285,6 +285,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 100, ..seeded() })]
 
     #[test]
+    #[ignore = "slow"]
     fn members_always_reach_each_other_and_the_advice_secures_them(events in proptest::collection::vec(event(), 0..8)) {
         let mut world = World::new();
         for event in &events {

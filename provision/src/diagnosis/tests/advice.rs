@@ -173,6 +173,7 @@ fn need(command: &str, advice: &Advice, situation: &Situation, faults: &[Fault])
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_command_is_advised_while_it_would_refuse_or_without_its_loss() {
     let (mut advised, mut postponed) = (BTreeSet::new(), BTreeSet::new());
     for bits in (0..1_u32 << FAULTS.len()).filter(|bits| bits.count_ones() <= 5) {

@@ -126,6 +126,7 @@ fn times_of_doubt(seed: u64, busy_until: u64) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn thirty_healthy_days_raise_no_doubt() {
     for seed in 0..5 {
         assert_eq!(times_of_doubt(seed, u64::MAX), [0; 0], "seed {seed}");

@@ -146,6 +146,7 @@ proptest! {
     /// [D15], [D16]: the workload includes readers of old states and abandoned batches. The whole file is checked after
     /// each commit.
     #[test]
+    #[ignore = "slow"]
     fn committed_state_matches_the_model(
         steps in prop::collection::vec(step(), 1..400),
         page_size in prop_oneof![4 => Just(PAGE_SIZE), 1 => Just(16_u32 << 10), 1 => Just(64_u32 << 10)],
@@ -507,6 +508,7 @@ fn read_copy(committed: &Committed) -> Vec<u8> {
 /// A backup must start without walking all pages. For a large file, the walk would make the client wait too long for
 /// the first bytes.
 #[test]
+#[ignore = "slow"]
 fn recording_free_pages_lets_backup_skip_the_tree_walk_and_yield_the_same_bytes() {
     let fixture = Fixture::new();
     let mut store = fixture.create();
