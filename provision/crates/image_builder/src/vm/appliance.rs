@@ -168,7 +168,8 @@ fn machine_plan(
         architecture: Architecture::HOST,
         accelerator,
         firmware: Firmware::Bios,
-        cpus: 2,
+        // The CPUs of an emulated guest share one thread, and stall while they wait for each other.
+        cpus: if accelerator == Accelerator::Kvm { 2 } else { 1 },
         memory_mib: plan.memory_mib,
         dir: dir.to_owned(),
         forwards: Vec::new(),
