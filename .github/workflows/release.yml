@@ -11,24 +11,23 @@ permissions:
 jobs:
   site:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 360
     environment: release
     # The container image gets the libraries of Debian 12. The base system of the VM images needs mounts, and the
-    # host checks need a real file system in /var/tmp.
+    # host checks need a real file system in /var/tmp. Two SDKs of the hosted runner are mounted only to free their disk space.
     container:
       image: rust:1.100-bookworm
-      options: --privileged --init --volume /var/tmp
+      options: --privileged --init --volume /var/tmp --volume /usr/local/lib/android:/unused/android --volume /usr/share/dotnet:/unused/dotnet
     env:
       # rust-toolchain.toml would select the newest release.
       RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - uses: actions/checkout@v7
         with:
+          # The test of an upgrade builds the previous release.
+          fetch-depth: 0
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v3
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
+      - uses: ./.github/actions/release-tools
       - name: Import the signing key
         env:
           SECRET_KEY: ${{ secrets.RELEASE_SECRET_KEY }}
@@ -38,12 +37,15 @@ jobs:
           KEY: ${{ vars.RELEASE_KEY }}
           URL: ${{ vars.RELEASE_URL }}
           DEBEMAIL: ${{ vars.RELEASE_EMAIL }}
-        run: |
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          make site KEY="$KEY" URL="$URL"
+        run: make site KEY="$KEY" URL="$URL"
+      # The tests run other projects' programs.
+      - name: Remove the signing key
+        run: gpgconf --kill all && rm -r "$(gpgconf --list-dirs homedir)"
+      - name: Test the files that were signed
+        run: make test-release
       # The release tier leaves this out, because it needs Ubuntu's archive.
       - name: Set up a host with Ubuntu 24.04
-        run: make job NAME=host-bookworm BUILD=published SUITE=noble
+        run: make job NAME=host-bookworm SUITE=noble
       - name: Keep the directory
         uses: actions/upload-artifact@v7
         with:
