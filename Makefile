@@ -92,23 +92,31 @@ cluster-stop: ## Stop the three VMs and keep their disks
 
 # TESTS="watch:: lease::" selects tests by parts of their names. LIST=yes only prints the names.
 ARTIFACTS := $(CARGO_TARGET_DIR)/test-artifacts.json
-RUNNER = $(CARGO_TARGET_DIR)/debug/test-runner --artifacts $(ARTIFACTS) $(if $(filter yes,$(LIST)),--list)
+RUNNER = $(CARGO_TARGET_DIR)/debug/test-runner $(if $(filter yes,$(LIST)),--list)
 
-# tests/jobs.toml defines the three tiers.
+# tests/jobs.toml defines the tiers.
 .PHONY: test
 test: binaries ## Run the quick tests; they need only Rust and a C compiler. TESTS=watch:: selects, LIST=yes lists
-	@$(RUNNER) quick $(TESTS)
+	@$(RUNNER) --artifacts $(ARTIFACTS) --tiers quick $(TESTS)
+
+.PHONY: test-slow
+test-slow: binaries ## Run the rest of CI's tests: comparisons with etcd, and a host and a cluster in containers
+	@$(RUNNER) --artifacts $(ARTIFACTS) --tiers slow $(TESTS)
 
 .PHONY: test-all
-test-all: binaries ## Also run what CI runs: comparisons with etcd, and a host and a cluster in containers
-	@$(RUNNER) all $(TESTS)
+test-all: binaries ## Run both
+	@$(RUNNER) --artifacts $(ARTIFACTS) --tiers quick,slow $(TESTS)
 
-# MINUTES counts from here, so that it includes the compiler.
-STARTED := $(shell date -u +%FT%TZ)
+# These tiers test the files of `make dist` as they are. The release tier has no Rust tests, so it does not compile them.
+PUBLISHED := $(if $(filter yes,$(LIST)),,published)
 
 .PHONY: test-release
-test-release: binaries ## Run all other tests, on the published build; takes hours, or MINUTES=45 runs a slice
-	@$(RUNNER) release $(if $(MINUTES),--minutes $(MINUTES) --since $(STARTED)) $(TESTS)
+test-release: $(PUBLISHED) runner ## Test the files of `make dist`: images, hosts, clusters, upgrades and recoveries
+	@$(RUNNER) --tiers release $(TESTS)
+
+.PHONY: test-extended
+test-extended: $(PUBLISHED) binaries ## Run the tests that docs/testing.md names for a change: TESTS=image-platforms; all take hours
+	@$(RUNNER) --artifacts $(ARTIFACTS) --tiers extended $(TESTS)
 
 # In .ci/run, the build itself runs clippy and rustdoc.
 BUILD_HAS_LINTS := $(filter %/rustc-with-lints,$(RUSTC_WORKSPACE_WRAPPER))
@@ -229,13 +237,14 @@ builder: $(filter published,$(BUILD))
 # The binaries of the published packages.
 .PHONY: published
 published: target/published/SHA256SUMS
+	@echo "target/dist has $$(target/published/usr/bin/provision --version)"
 target/published/SHA256SUMS: target/dist/SHA256SUMS
 	cd target/dist && sha256sum --quiet --check SHA256SUMS
 	rm -rf $(@D)
 	for package in target/dist/*.deb; do dpkg-deb --extract "$$package" $(@D); done
 	cp $< $@
 target/dist/SHA256SUMS:
-	$(error BUILD=published needs the files of `make dist`)
+	$(error target/dist is missing; build it with `make dist`, or in less time with `make dist PGO=no`)
 
 .PHONY: debug
 debug:
@@ -253,8 +262,8 @@ all-binaries: binaries
 	@$(CARGO) build --workspace --tests --bins --examples
 
 .PHONY: drivers runner s3-server
-drivers: $(filter published,$(BUILD))
-	$(CARGO_BUILD_debug) --bin holdfast --bin suites --bin kubernetes
+drivers:
+	$(CARGO_BUILD_debug) --bin suites --bin kubernetes
 runner: compiler
 	@$(CARGO_BUILD_debug) --bin test-runner
 s3-server:
@@ -284,7 +293,7 @@ deny: ## Check the licences and sources of the dependencies
 
 .PHONY: durations
 durations: binaries ## Copy the times of the last test runs to tests/estimates.tsv
-	@$(RUNNER) all --update-table
+	@$(RUNNER) --artifacts $(ARTIFACTS) --update-table
 
 .PHONY: manual
 manual: binaries ## Regenerate the generated pages in docs/reference, and the schemas
@@ -292,11 +301,13 @@ manual: binaries ## Regenerate the generated pages in docs/reference, and the sc
 	UPDATE_GOLDEN=1 tests/tools/cargo-test-named --workspace --lib -- schemas_of_the_builder_are_current
 	UPDATE_GOLDEN=1 tests/tools/cargo-test-named --workspace --test it -- released_keys_keep_their_types
 
+KUBERNETES ?= $(shell head -n 1 tests/kubernetes/releases)
+
 .PHONY: bench-kubernetes
 bench-kubernetes: etcd-stable drivers release ## Compare CPU time with etcd's under the newest kube-apiserver
-	@tests/tools/build-kubernetes $(firstword $(subst $(comma), ,$(KUBERNETES)))
+	@tests/tools/build-kubernetes $(KUBERNETES)
 	HOLDFAST_BIN=$(abspath $(CARGO_TARGET_DIR)/release/holdfast) $(CARGO_TARGET_DIR)/debug/kubernetes \
-	    --releases $(firstword $(subst $(comma), ,$(KUBERNETES))) --seconds 20 --compare 3
+	    --releases $(KUBERNETES) --seconds 20 --compare 3
 
 .PHONY: bench-all
 bench-all: bench ## Also benchmark failovers, large histories and a cluster with 16 GiB; takes hours, and 55 GB of disk
@@ -313,7 +324,7 @@ test-%: export PATH := $(CURDIR)/target/programs/bin:$(PATH)
 
 .PHONY: ready
 ready: all-binaries ## Build and install all that `make test-all` needs
-	@$(RUNNER) all --setups-only
+	@$(RUNNER) --artifacts $(ARTIFACTS) --tiers slow --setups-only
 
 .PHONY: compiler
 compiler:
@@ -356,10 +367,6 @@ clients: ## Install the clients that tests run, from PyPI and npm: target/client
 grpc-clients: ## Build h2spec and the Go and Java clients for the long tests: target/grpc-clients
 	@tests/tools/install-grpc-clients
 
-SUITES ?= common,e2e,kubernetes
-KUBERNETES ?= $(shell paste --serial --delimiters=, tests/kubernetes/releases)
-comma := ,
-
 ##@ Single jobs
 
 # With SCENARIO=list or CHAIN=list, a script only prints names, and needs nothing.
@@ -373,34 +380,6 @@ unexport NAME
 .PHONY: job
 job: runner $(if $(ONLY_NAMES)$(filter yes,$(LIST)),,$(CALLERS_CHOICES)) ## Run the job NAME of tests/jobs.toml in the terminal; your variables override its own
 	@$(if $(CALLERS_BUILD),BUILD=$(BUILD) CALLERS_BUILD=$(BUILD)) $(RUNNER) --job='$(NAME)' $(if $(ONLY_NAMES),--no-setups)
-
-# The aliases that the documents show. Each widens a job to all its chains, suites or faults, or to its long run.
-ALIASES := test-host test-clusters test-deploy test-reproducible test-suites test-robustness test-kubernetes fuzz soak
-test-host: JOB = host-bookworm SUITE=$(SUITE)
-test-clusters: JOB = cluster-members CHAIN=$(CHAIN)
-test-deploy: JOB = deploy-journeys CHAIN=$(CHAIN)
-test-reproducible: JOB = image-reproducible
-test-suites: JOB = suites-common SUITES=$(SUITES)
-test-robustness: JOB = robustness-k FAULTS='$(value FAULTS)'
-test-kubernetes: JOB = kubernetes-newest KUBERNETES=$(KUBERNETES) LOAD_SECONDS=$(or $(LOAD_SECONDS),60)
-fuzz: JOB = fuzz FUZZ_SECONDS=$(or $(FUZZ_SECONDS),600) OPTIMISED=$(or $(OPTIMISED),yes)
-soak: JOB = soak SOAK_SECONDS=$(or $(SOAK_SECONDS),3600)
-test-suites: suites
-test-kubernetes: kube-apiserver
-
-.PHONY: suites kube-apiserver
-suites:
-	@tests/tools/build-suites $(subst $(comma), ,$(SUITES))
-kube-apiserver:
-	@for release in $(subst $(comma), ,$(KUBERNETES)); do tests/tools/build-kubernetes $$release; done
-
-.PHONY: $(ALIASES)
-$(ALIASES):
-	@$(MAKE) job $(if $(filter fuzz soak,$@),,BUILD=$(BUILD)) NAME=$(JOB)
-
-.PHONY: test-code
-test-code: binaries ## Run the Rust tests of all tiers
-	@$(RUNNER) release --all-tiers --rust-only $(TESTS)
 
 ##@ Help
 

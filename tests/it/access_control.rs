@@ -124,7 +124,7 @@ fn sample(version: EtcdVersion, dir: &MemberDir, port: u16, tls: &str) -> String
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn etcd_sample_config_admits_same_clients_as_etcd() {
     require!("curl", "openssl", Need::Ipv6);
     let certificates = certificates();
@@ -169,7 +169,7 @@ async fn etcd_sample_config_admits_same_clients_as_etcd() {
 /// Tests the flags of kubeadm's static pod, both the current flags and those for etcd 3.5. Kubernetes 1.34 to 1.37 use
 /// no other flags.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn kubeadm_flags_admit_same_clients_as_etcd() {
     require!("curl", "openssl", Need::Ipv6);
     let certificates = certificates();
@@ -225,7 +225,7 @@ async fn kubeadm_flags_admit_same_clients_as_etcd() {
 
 /// The cookbook writes flags with one dash, an empty `-wal-dir`, and `-client-cert-auth` only if it is enabled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn chef_cookbook_flags_admit_same_clients_as_etcd() {
     require!("curl", "openssl", Need::Ipv6);
     let certificates = certificates();

@@ -494,7 +494,7 @@ fn add_revocations(pki: &mut Pki, root: &Chain) {
 
 /// [SE-4]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn every_kind_of_name_constraint_and_extension_is_checked_like_etcd() {
     require!(EtcdVersion::V3_7, "curl", "openssl");
     compare(&[add_constraint_matrix, add_extensions]).await;

@@ -39,7 +39,7 @@ const HOLDFAST: Product = Product::Holdfast;
 const ETCD_3_5: Product = Product::Etcd(EtcdVersion::V3_5);
 const ETCD_3_6: Product = Product::Etcd(EtcdVersion::V3_6);
 const ETCD_3_7: Product = Product::Etcd(EtcdVersion::V3_7);
-/// The default duration of a test, which is enough for about five faults. `make test-release` runs longer.
+/// The default duration of a test, which is enough for about five faults. The job `soak` runs longer.
 const SECONDS_DEFAULT: u64 = 20;
 const USERS: u64 = 6;
 /// The number of calls for each key that are also checked by a search for a linearizable order.
@@ -110,7 +110,7 @@ fn mixed_cluster_stays_consistent_under_faults() {
 }
 
 #[test]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 fn wan_cluster_stays_consistent_under_faults() {
     run_in_namespace(&ChaosPlan {
         products: &[HOLDFAST, HOLDFAST, HOLDFAST],
@@ -122,7 +122,7 @@ fn wan_cluster_stays_consistent_under_faults() {
 }
 
 #[test]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 fn five_members_stay_consistent_under_double_faults() {
     run_in_namespace(&ChaosPlan {
         products: &[HOLDFAST, ETCD_3_6, HOLDFAST, ETCD_3_7, HOLDFAST],
@@ -153,7 +153,7 @@ fn cluster_stays_consistent_under_replacements() {
 /// Migrates as a cautious operator would: first by switching products on the existing data directories, then by
 /// replacing the old members with new ones.
 #[test]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 fn migration_from_etcd_and_back_under_load() {
     run_in_namespace(&ChaosPlan {
         products: &[ETCD_3_5, ETCD_3_5, ETCD_3_5],

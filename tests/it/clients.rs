@@ -225,21 +225,21 @@ async fn run_client_script(program: PathBuf, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn python_client_works() {
     require!(Need::Clients);
     run_client_script(checkout().join("target/clients/python/bin/python"), "client.py").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn python_gateway_client_works() {
     require!(Need::Clients);
     run_client_script(checkout().join("target/clients/python/bin/python"), "gateway_client.py").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn node_client_works() {
     require!(Need::Clients, "node");
     run_client_script(PathBuf::from("node"), "client.js").await;

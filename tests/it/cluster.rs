@@ -222,7 +222,7 @@ async fn etcdctl_lock_elect_and_make_mirror_work_against_a_cluster() {
 
 /// The speed depends on the machine, so the test allows `etcdctl check perf` to report that the speed is too low.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn etcdctl_check_perf_runs_and_cleans_up() {
     require!(EtcdVersion::reference());
     let cluster = PRODUCTION.cluster(&[OURS, OURS, OURS], &[]).await;

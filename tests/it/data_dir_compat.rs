@@ -61,14 +61,14 @@ async fn opens_etcd_data_after_kill() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn opens_etcd_3_4_data_after_stop() {
     require!(EtcdVersion::V3_4, EtcdVersion::reference());
     check_handover(ETCD_3_4, Product::subject(), Shutdown::Stopped).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn opens_etcd_3_4_data_after_kill() {
     require!(EtcdVersion::V3_4, EtcdVersion::reference());
     check_handover(ETCD_3_4, Product::subject(), Shutdown::Killed).await;

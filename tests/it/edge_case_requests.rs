@@ -84,7 +84,7 @@ async fn check_extreme_numbers(release: EtcdVersion) {
 
 /// etcd 3.5 logs these requests, which Holdfast does not accept from clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn requests_that_only_etcd_accepts_apply_identically_in_mixed_cluster() {
     require!(EtcdVersion::V3_5);
     let etcd = Product::Etcd(EtcdVersion::V3_5);

@@ -49,14 +49,14 @@ const LARGE_BYTES: usize = 512 << 10;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn aborted_grpc_go_calls_leak_nothing() {
     require!(Need::GrpcClients);
     check(Command::new(grpc_client("go/caller"))).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn aborted_grpc_java_calls_leak_nothing() {
     require!(Need::GrpcClients, "java");
     let classes = format!("{0}:{0}/*", grpc_client("java").display());
@@ -66,7 +66,7 @@ async fn aborted_grpc_java_calls_leak_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn aborted_grpc_python_calls_leak_nothing() {
     require!(Need::Clients);
     let mut python = Command::new(checkout().join("target/clients/python/bin/python"));

@@ -21,7 +21,7 @@ const EXPECTED_FAILURE: &str = "2: Sends invalid connection preface";
 const RUNS_MAX: usize = 10;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn all_cases_pass_except_invalid_preface() {
     require!(Need::GrpcClients);
     let member = FIXTURE.start(Product::subject()).await;

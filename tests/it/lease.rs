@@ -311,7 +311,7 @@ async fn leases_survive_migration_to_and_from_etcd() {
 
 /// A hundred thousand leases cost only memory: no timer, no thread, and no work while they are alive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn hundred_thousand_idle_leases_use_little_cpu() {
     const LEASES: i64 = 100_000;
     const CONCURRENCY: i64 = 200;

@@ -72,7 +72,7 @@ async fn new_leader_does_not_extend_ttls_of_many_leases() {
 /// [LE-4] If revocations were limited to 1,000 a second, the expired leases would outlive a newly granted lease in
 /// every attempt.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn thousands_of_expired_leases_are_revoked_within_a_few_seconds() {
     const LEASES: i64 = 6_000;
     const NEW: i64 = LEASES + 1;

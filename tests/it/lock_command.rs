@@ -233,7 +233,7 @@ async fn lost_lock_is_a_failure() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn command_is_terminated_when_the_lease_cannot_be_renewed() {
     let mut member = FIXTURE.start(Product::Holdfast).await;
     let mut holder = Contender::with_command(tool(&member.url(), "lock job --ttl 8 --command-timeout 5s"));
@@ -246,7 +246,7 @@ async fn command_is_terminated_when_the_lease_cannot_be_renewed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn lock_survives_an_expired_token_and_the_loss_of_the_leader() {
     let secret = NamedTempFile::new().expect("a file");
     fs::write(secret.path(), "a secret of thirty-two characters").expect("written");

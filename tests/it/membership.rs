@@ -335,7 +335,7 @@ async fn watchers_miss_no_events_across_snapshot_install() {
 /// [D7] etcd #20271: a follower was defragmented while it opened the database from its leader, and its later writes
 /// went to a deleted file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn defrag_during_snapshot_install_loses_no_data() {
     // More entries than between two raft snapshots.
     const PUTS_BEYOND_WINDOW_AFTER: usize = 120;

@@ -18,7 +18,7 @@ fn etcd_releases() -> impl Iterator<Item = Product> {
     EtcdVersion::selected().into_iter().map(Product::Etcd)
 }
 
-/// For the longest tests. `make test-release` runs them with the other releases, and with the upcoming one.
+/// For the longest tests. The jobs `with-etcd-*` run them with the other releases, and with the upcoming one.
 fn newest_etcd_release() -> impl Iterator<Item = Product> {
     EtcdVersion::selected().into_iter().map(Product::Etcd)
 }
@@ -208,7 +208,7 @@ async fn replace_all_members_and_back(etcd: Product) {
 
 /// Each version starts on the data directories of the previous version, member by member, while clients write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn upgrade_3_5_to_3_7_and_downgrade_to_3_6_lose_nothing() {
     let [etcd_3_5, etcd_3_6, etcd_3_7] = EtcdVersion::MIXED_CLUSTER_VERSIONS;
     require!(etcd_3_5, etcd_3_6, etcd_3_7);

@@ -311,7 +311,7 @@ async fn frame_floods_close_the_connection() {
 
 /// [X4]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn large_responses_wait_for_memory_budget() {
     const VALUE_BYTES: usize = 512 << 10;
     const VALUES: usize = 8;

@@ -116,7 +116,7 @@ async fn replace_with_holdfast(member: &mut Member) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn patroni_with_use_proxies_keeps_its_lock_through_a_migration_and_a_restart() {
     require!(EtcdVersion::V3_4, "patroni", Need::File(POSTGRESQL), Need::Root);
     let mut member = etcd_with_password().await;
@@ -136,7 +136,7 @@ async fn patroni_with_use_proxies_keeps_its_lock_through_a_migration_and_a_resta
 
 /// The reason for the warning in the migration guide: as in etcd 3.7, the list of members needs a token.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn patroni_without_use_proxies_cannot_list_the_members() {
     require!(EtcdVersion::V3_4, "patroni", Need::File(POSTGRESQL), Need::Root);
     let mut member = etcd_with_password().await;
@@ -146,7 +146,7 @@ async fn patroni_without_use_proxies_cannot_list_the_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn patroni_with_a_password_starts_while_authentication_is_off() {
     require!("patroni", Need::File(POSTGRESQL), Need::Root);
     let member = FIXTURE.start(Product::Holdfast).await;

@@ -231,8 +231,9 @@ fn every_chain_of_container_scenarios_has_a_job() {
     let jobs = read(Path::new("tests/jobs.toml"));
     for path in ["provision/tests/clusters/chains", "provision/tests/deploy/chains"] {
         let entries: String = jobs.split("[[job]]").filter(|entry| entry.contains(path)).collect();
-        let script = read(Path::new(path));
-        let chains: Vec<&str> = script
+        let scripts = files(|file| file.parent() == Path::new(path).parent());
+        let scripts: String = scripts.iter().map(|file| read(file)).collect();
+        let chains: Vec<&str> = scripts
             .lines()
             .filter_map(|line| line.strip_prefix("chain ")?.split(' ').next())
             .collect();

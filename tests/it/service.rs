@@ -93,7 +93,7 @@ async fn unit_status_names_refusals_while_they_last() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn unit_status_names_a_missing_leader_and_a_rollback() {
     let mut cluster = PRODUCTION.cluster(&[Product::Holdfast; 3], &[]).await;
     let mut member = cluster.members.remove(0);

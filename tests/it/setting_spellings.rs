@@ -213,7 +213,7 @@ async fn with_data() -> Home {
 
 /// [SE-1]
 #[tokio::test]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn member_starts_with_every_spelling_that_etcd_starts_with() {
     require!(EtcdVersion::V3_7);
     let (ours, etcds) = (with_data().await, with_data().await);
@@ -230,7 +230,7 @@ async fn member_starts_with_every_spelling_that_etcd_starts_with() {
 
 /// [SE-1]
 #[tokio::test]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn spellings_that_only_etcd_starts_with_are_documented() {
     require!(EtcdVersion::V3_7);
     let page = fs::read_to_string(checkout().join("docs/reference/differences.md")).expect("the page");

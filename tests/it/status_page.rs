@@ -31,7 +31,7 @@ fn browse(member: &Member, arguments: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn page_shows_cluster_sizes_and_key_history() {
     require!(EtcdVersion::reference(), Need::Clients, "node");
     let flags = ["--status-page", "--bcrypt-cost", "4"];
@@ -68,7 +68,7 @@ async fn page_shows_cluster_sizes_and_key_history() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn headline_reports_frozen_and_stopped_members_and_a_missing_leader() {
     require!(Need::Clients, "node");
     let cluster = FIXTURE.cluster(&[HOLDFAST; 3], &["--status-page"]).await;
@@ -84,7 +84,7 @@ async fn headline_reports_frozen_and_stopped_members_and_a_missing_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn headline_reports_a_full_budget() {
     require!(Need::Clients, "node");
     let member = FIXTURE

@@ -54,7 +54,7 @@ enum Role {
 macro_rules! comparisons {
     ($($name:ident: $state:ident, $role:ident;)*) => {$(
         #[test]
-        #[ignore = "release tier"]
+        #[ignore = "extended tier"]
         fn $name() {
             compare(State::$state, Role::$role);
         }

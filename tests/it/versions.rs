@@ -83,7 +83,7 @@ async fn write_through_all_members(cluster: &Cluster, round: &str) {
 /// Upgrades from etcd 3.4: one Holdfast member joins, then each etcd member is restarted as Holdfast with the same data
 /// directory. Checks that no etcd 3.4 member crashes in the mixed cluster, whichever member is the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn rolling_upgrade_from_etcd_3_4() {
     require!(EtcdVersion::V3_4);
     let mut cluster = PAIR.cluster(&[ETCD_3_4, ETCD_3_4], &[]).await;
@@ -117,7 +117,7 @@ async fn rolling_upgrade_from_etcd_3_4() {
 /// Before 3.5, etcd persists membership changes immediately, but persists the applied index only together with changes
 /// of keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn etcd_3_4_data_dir_without_keys_opens() {
     require!(EtcdVersion::V3_4);
     let mut cluster = SINGLE.cluster(&[ETCD_3_4], &[]).await;
@@ -166,7 +166,7 @@ fn level(member: &Member, arguments: &[&str]) -> CommandOutput {
 
 /// [MT-15]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn downgrade_lowers_cluster_version_and_completes() {
     require!(EtcdVersion::V3_6);
     let mut cluster = SINGLE.cluster(&[HOLDFAST], &[]).await;
@@ -202,7 +202,7 @@ async fn downgrade_lowers_cluster_version_and_completes() {
 /// An etcd member in a cluster with two Holdfast members goes from 3.7 to 3.6 and back, under a leader of either
 /// product.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn etcd_in_mixed_cluster_downgrades_and_upgrades() {
     require!(EtcdVersion::V3_6, EtcdVersion::V3_7);
     let mut cluster = PRODUCTION.cluster(&[ETCD_3_7, HOLDFAST, HOLDFAST], &[]).await;
@@ -236,7 +236,7 @@ async fn etcd_in_mixed_cluster_downgrades_and_upgrades() {
 
 /// After a trial of holdfast on the directory of an older etcd, that etcd can be started again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn cluster_version_of_older_etcd_data_is_kept_until_the_level_command_raises_it() {
     require!(EtcdVersion::V3_5, EtcdVersion::V3_6, EtcdVersion::V3_7);
     for (older, version) in [(ETCD_3_5, "3.5.0"), (ETCD_3_6, "3.6.0")] {
@@ -266,7 +266,7 @@ async fn cluster_version_of_older_etcd_data_is_kept_until_the_level_command_rais
 
 /// A downgrade of a new cluster, which starts at the newest version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn lowered_cluster_version_persists_and_allows_older_etcd() {
     require!(EtcdVersion::V3_5);
     let mut cluster = SINGLE.cluster(&[HOLDFAST], &[]).await;
@@ -291,7 +291,7 @@ async fn lowered_cluster_version_persists_and_allows_older_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn unsupported_cluster_version_error_names_the_member() {
     require!(EtcdVersion::V3_5);
     let cluster = PAIR.cluster(&[HOLDFAST, ETCD_3_5], &[]).await;

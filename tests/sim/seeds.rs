@@ -12,8 +12,9 @@ use crate::planted_bugs::Bug;
 use crate::run::{Report, run};
 use crate::scenario::{SECOND, Scenario};
 
-/// The seeds of `make test` and `make test-release`. The job `simulation` runs thousands more in an optimised build.
-const FIRST_SEEDS: Range<u64> = 1..101;
+/// The seeds of the quick, the slow and the extended tier. The job `simulation` runs more in an optimised build.
+const FIRST_SEEDS: Range<u64> = 1..21;
+const NEXT_SEEDS: Range<u64> = 21..101;
 const MORE_SEEDS: Range<u64> = 101..301;
 /// The number of seeds within which a planted bug must be found.
 const SEEDS_TO_FIND: u64 = 1_000;
@@ -89,13 +90,19 @@ fn invariants_hold_under_random_faults() {
 }
 
 #[test]
-#[ignore = "release tier"]
+#[ignore = "slow"]
+fn invariants_hold_for_the_next_seeds() {
+    check_seeds(NEXT_SEEDS);
+}
+
+#[test]
+#[ignore = "extended tier"]
 fn invariants_hold_for_more_seeds() {
     check_seeds(MORE_SEEDS);
 }
 
 #[test]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 fn watcher_with_the_smallest_step_catches_up_with_a_long_history() {
     let scenario = Scenario {
         watch_step: 1,
@@ -165,7 +172,7 @@ fn same_seed_gives_identical_run() {
 }
 
 #[test]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 #[expect(clippy::print_stdout, reason = "reports when each bug was found")]
 fn planted_bugs_are_found() {
     if env_number("SIM_SEED").is_some() {

@@ -221,7 +221,7 @@ fn check_backup_lifecycle(host: &Host) {
 }
 
 #[test]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 fn backups_work_with_azure_blob_storage() {
     prerequisites::require!(prerequisites::Need::Clients, "node");
     let azurite = Azurite::start();

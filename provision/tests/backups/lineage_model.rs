@@ -235,13 +235,13 @@ fn restore_gives_the_intended_data_or_refuses() {
 }
 
 #[test]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 fn restore_gives_the_intended_data_or_refuses_with_second_seed() {
     run_model(2);
 }
 
 #[test]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 fn restore_gives_the_intended_data_or_refuses_with_third_seed() {
     run_model(3);
 }

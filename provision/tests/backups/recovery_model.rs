@@ -312,7 +312,7 @@ fn write_with_faults(fixture: &mut Fixture, model: &mut Model, rng: &mut Rng) ->
 }
 
 #[test]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 fn undo_and_point_in_time_restore_match_acknowledged_writes() {
     let seed = number_from("TEST_SEED", 36);
     eprintln!("TEST_SEED={seed}");

@@ -97,7 +97,7 @@ fn back_up_and_prune(host: &Host) {
 }
 
 #[test]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 fn archived_writes_come_back_after_the_cluster_has_passed_them() {
     let (dir, member) = single_member(1, 1);
     let store = S3Server::plain();
@@ -207,7 +207,7 @@ fn reverted_host_finds_the_bucket_ahead_although_it_has_passed_it_and_made_a_bac
 }
 
 #[test]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 fn decision_on_one_host_holds_for_the_others_and_for_later_restores() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut members = cluster(dir.path(), &[]);
@@ -236,7 +236,7 @@ fn decision_on_one_host_holds_for_the_others_and_for_later_restores() {
 }
 
 #[test]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 fn empty_store_beside_backups_is_a_finding_but_a_restore_is_not() {
     let (_dir, mut member) = single_member(1, 1);
     let host = Host::for_member(&member, "");

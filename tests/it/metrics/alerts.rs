@@ -157,7 +157,7 @@ async fn commit(member: &Member) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn lost_quorum() {
     require!("promtool");
     let mut cluster = PRODUCTION.cluster(&[Product::Holdfast; 3], &STEADY).await;
@@ -184,7 +184,7 @@ async fn lost_quorum() {
 
 /// Prometheus does not scrape the lost member, so only the leader's failed messages reveal it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn unreachable_member() {
     require!("promtool");
     let mut cluster = PRODUCTION.cluster(&[Product::Holdfast; 3], &STEADY).await;
@@ -201,7 +201,7 @@ async fn unreachable_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn leader_changes() {
     require!("promtool");
     let cluster = PRODUCTION.cluster(&[Product::Holdfast; 3], &STEADY).await;
@@ -218,7 +218,7 @@ async fn leader_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn paused_leader() {
     require!("promtool");
     let cluster = PRODUCTION.cluster(&[Product::Holdfast; 3], &STEADY).await;
@@ -237,7 +237,7 @@ async fn paused_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn crash_loop() {
     require!("promtool");
     let mut members = [SINGLE.start(Product::Holdfast).await];
@@ -250,7 +250,7 @@ async fn crash_loop() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn full_database() {
     require!("promtool");
     let members = [SINGLE
@@ -277,7 +277,7 @@ async fn full_database() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn fragmented_database() {
     require!("promtool");
     let members = [SINGLE.start_with(Product::Holdfast, &["--space-return=false"]).await];
@@ -311,7 +311,7 @@ async fn fragmented_database() {
 
 /// The client writes only through transactions, as Kubernetes does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn stalled_compaction() {
     require!("promtool");
     let alerts = ["EtcdCompactionStalled/warning"];
@@ -335,7 +335,7 @@ async fn stalled_compaction() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn slow_disk() {
     require!("promtool");
     let Some(disk) = LossyFileSystem::new() else { return };
@@ -366,7 +366,7 @@ async fn slow_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn applies_above_the_warning_duration() {
     require!("promtool");
     let members = [SINGLE
@@ -382,7 +382,7 @@ async fn applies_above_the_warning_duration() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn damaged_data() {
     require!("promtool");
     let cluster = crate::scrub::filled(1, &["--scrub-interval=500ms"]).await;
@@ -394,7 +394,7 @@ async fn damaged_data() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn few_free_file_descriptors() {
     require!("promtool", "prlimit");
     let members = [SINGLE.start(Product::Holdfast).await];
@@ -412,7 +412,7 @@ async fn few_free_file_descriptors() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn two_members_without_a_quota() {
     require!("promtool");
     let fixture = PRODUCTION.with_size(2, "an alert concerns the even number");

@@ -232,7 +232,7 @@ fn key_value_calls() -> Vec<(&'static str, Value, bool)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn reads_writes_and_transactions() {
     let scenario = Scenario {
         moves: &[
@@ -261,7 +261,7 @@ async fn reads_writes_and_transactions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn json_calls_and_health_checks() {
     let scenario = Scenario {
         moves: &[
@@ -285,7 +285,7 @@ async fn json_calls_and_health_checks() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn watches() {
     let scenario = Scenario {
         moves: &[
@@ -319,7 +319,7 @@ async fn watches() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn leases() {
     let scenario = Scenario {
         moves: &[
@@ -365,7 +365,7 @@ async fn leases() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn compaction_and_maintenance() {
     let scenario = Scenario {
         moves: &[
@@ -405,7 +405,7 @@ async fn compaction_and_maintenance() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn users_and_roles() {
     let scenario = Scenario {
         flags: &["--bcrypt-cost=4"],
@@ -450,7 +450,7 @@ async fn users_and_roles() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn exceeded_quota() {
     let scenario = Scenario {
         flags: &["--quota-backend-bytes=1000000"],
@@ -476,7 +476,7 @@ async fn exceeded_quota() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn paused_leader_and_leadership_transfer() {
     let scenario = Scenario {
         moves: &[
@@ -503,7 +503,7 @@ async fn paused_leader_and_leadership_transfer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn lost_quorum() {
     let scenario = Scenario {
         moves: &[
@@ -547,7 +547,7 @@ async fn lost_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn snapshot_transfer() {
     let scenario = Scenario {
         flags: &SMALL_LOG,
@@ -586,7 +586,7 @@ async fn snapshot_transfer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "release tier"]
+#[ignore = "extended tier"]
 async fn learner_joins_and_is_promoted() {
     let failed_promotions = ["etcd_server_learner_promote_failures"];
     let scenario = Scenario {

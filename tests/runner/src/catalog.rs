@@ -14,24 +14,25 @@ use crate::estimates::Estimates;
 use crate::results::Cost;
 use crate::rust_tests::{self, RustTest};
 
-pub(crate) const JOBS_FILE: &str = "tests/jobs.toml";
-/// Every job fits into a slice of 45 minutes.
-const TIMEOUT_MINUTES_MAX: f64 = 40.0;
+const JOBS_FILE: &str = "tests/jobs.toml";
 
+/// Each test is in exactly one tier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Tier {
     Quick,
-    All,
+    Slow,
     Release,
+    Extended,
 }
 
 impl Tier {
     pub(crate) fn make_target(self) -> &'static str {
         match self {
             Tier::Quick => "test",
-            Tier::All => "test-all",
+            Tier::Slow => "test-slow",
             Tier::Release => "test-release",
+            Tier::Extended => "test-extended",
         }
     }
 }
@@ -57,11 +58,7 @@ pub(crate) struct Job {
     /// No other job runs beside this one.
     pub(crate) is_exclusive: bool,
     pub(crate) timeout: Duration,
-    /// The declared time on a fresh machine; zero for a job that caches do not make faster.
-    pub(crate) cold_time: Duration,
     pub(crate) estimate: Cost,
-    /// The hash of what the job tests.
-    pub(crate) sources: String,
 }
 
 impl Job {
@@ -108,20 +105,11 @@ struct RustGroup {
 }
 
 /// Returns the jobs, each after the setups that it needs.
-pub(crate) fn load(artifacts: &Path, estimates: &Estimates) -> Result<Vec<Job>> {
-    let tests = rust_tests::list(artifacts)?;
+pub(crate) fn load(artifacts: Option<&Path>, estimates: &Estimates) -> Result<Vec<Job>> {
+    let tests = artifacts.map(rust_tests::list).transpose()?;
     let mut jobs = parse_file(|text| parse(text, tests))?;
     for job in &mut jobs {
-        // The runner cannot see whether a run found its work in the caches of apt, Go or Cargo. So a measurement never
-        // lowers the estimate below the declared time.
-        if let Some(measured) = estimates.cost(&job.name) {
-            let was_warm = measured.wall < job.cold_time.as_secs_f64();
-            job.estimate = if was_warm {
-                Cost::busy_for(job.cold_time)
-            } else {
-                measured
-            };
-        }
+        job.estimate = estimates.cost(&job.name).unwrap_or(job.estimate);
     }
     Ok(jobs)
 }
@@ -144,13 +132,15 @@ fn parse_file<T>(parser: impl FnOnce(&str) -> Result<T>) -> Result<T> {
     parser(&text).map_err(|error| format!("{JOBS_FILE}: {error}").into())
 }
 
-fn parse(text: &str, tests: Vec<RustTest>) -> Result<Vec<Job>> {
+fn parse(text: &str, tests: Option<Vec<RustTest>>) -> Result<Vec<Job>> {
     let file: JobsFile = toml::from_str(text)?;
-    file.rust.check_groups(&tests)?;
-
     let mut jobs = file.commands(Precedence::Entry)?;
-    for test in tests {
-        jobs.push(file.rust.job_for(test)?);
+
+    if let Some(tests) = tests {
+        file.rust.check_groups(&tests)?;
+        for test in tests {
+            jobs.push(file.rust.job_for(test)?);
+        }
     }
     check_names(&jobs)?;
     Ok(jobs)
@@ -198,12 +188,11 @@ impl RustSettings {
                 return Err(format!("{} is in a group, so it needs #[ignore]", test.name).into());
             }
             Some((_, group)) => (group.tier, [&self.needs[..], &group.needs].concat()),
-            None if test.is_ignored => (Tier::All, self.needs.clone()),
+            None if test.is_ignored => (Tier::Slow, self.needs.clone()),
             None => (Tier::Quick, Vec::new()),
         };
-        let timeout = timeout("a Rust test", self.timeout_minutes)?;
         Ok(Job {
-            timeout,
+            timeout: timeout(self.timeout_minutes)?,
             name: test.name,
             kind: Kind::RustTest(tier),
             program: test.executable,
@@ -217,12 +206,7 @@ impl RustSettings {
             directory: test.directory,
             needs,
             is_exclusive: false,
-            cold_time: Duration::ZERO,
-            sources: String::new(),
-            estimate: match tier {
-                Tier::Quick | Tier::All => Cost::SHORT_TEST,
-                Tier::Release => Cost::busy_for(timeout),
-            },
+            estimate: Cost::SHORT_TEST,
         })
     }
 }
@@ -232,10 +216,7 @@ fn covers(entry: &str, test: &str) -> bool {
     entry == test || (entry.ends_with("::") && test.starts_with(entry))
 }
 
-pub(crate) fn timeout(name: &str, minutes: f64) -> Result<Duration> {
-    if minutes > TIMEOUT_MINUTES_MAX {
-        return Err(format!("{name} has a timeout of more than {TIMEOUT_MINUTES_MAX} minutes; split it").into());
-    }
+pub(crate) fn timeout(minutes: f64) -> Result<Duration> {
     Ok(Duration::try_from_secs_f64(minutes * 60.0)?)
 }
 
@@ -269,20 +250,18 @@ mod tests {
             executable: PathBuf::new(),
             directory: PathBuf::new(),
         });
-        parse(&format!("{START}{groups}"), tests.into())
+        parse(&format!("{START}{groups}"), Some(tests.into()))
     }
 
     #[test]
     fn group_or_ignore_gives_the_tier_and_other_tests_are_quick() {
-        let jobs = parse_groups("group = [{ tier = 'release', tests = ['it::chaos::long'], needs = ['etcd'] }]");
+        let jobs = parse_groups("group = [{ tier = 'extended', tests = ['it::chaos::long'], needs = ['etcd'] }]");
         let jobs = jobs.expect("valid");
         let found: Vec<_> = jobs[1..].iter().map(|job| (job.tier(), job.needs.len())).collect();
         assert_eq!(
             found,
-            [(Some(Tier::Release), 1), (Some(Tier::All), 0), (Some(Tier::Quick), 0)]
+            [(Some(Tier::Extended), 1), (Some(Tier::Slow), 0), (Some(Tier::Quick), 0)]
         );
-        // A slice must not take a new release test for a short one.
-        assert_eq!(Duration::from_secs_f64(jobs[1].estimate.wall), jobs[1].timeout);
     }
 
     #[test]
@@ -295,7 +274,7 @@ mod tests {
             ("'it::chaos'", "there is no test it::chaos"),
             ("'it::chaos::', 'it::chaos::'", "it::chaos:: is listed twice"),
         ] {
-            let error = parse_groups(&format!("group = [{{ tier = 'all', tests = [{tests}] }}]"));
+            let error = parse_groups(&format!("group = [{{ tier = 'slow', tests = [{tests}] }}]"));
             assert_eq!(error.expect_err("invalid").to_string(), expected);
         }
     }

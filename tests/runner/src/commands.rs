@@ -1,7 +1,5 @@
 //! The `[[setup]]` and `[[job]]` entries of `tests/jobs.toml`, whose own comments describe the fields.
 
-use std::time::Duration;
-
 use serde::Deserialize;
 
 use crate::Result;
@@ -20,7 +18,6 @@ pub(crate) struct CommandEntry {
     #[serde(default)]
     exclusive: bool,
     timeout_minutes: f64,
-    cold_minutes: Option<f64>,
     #[serde(default)]
     variants: Vec<Variant>,
 }
@@ -51,7 +48,10 @@ impl CommandEntry {
     }
 
     pub(crate) fn tests(&self, precedence: Precedence) -> Result<Vec<Job>> {
-        self.expand(Kind::Command(self.tier.unwrap_or(Tier::Release)), precedence)
+        let Some(tier) = self.tier else {
+            return Err(format!("the job `{}` needs a tier", self.command).into());
+        };
+        self.expand(Kind::Command(tier), precedence)
     }
 
     fn expand(&self, kind: Kind, precedence: Precedence) -> Result<Vec<Job>> {
@@ -82,14 +82,6 @@ impl CommandEntry {
         }
         lines.push(self.command.clone());
 
-        let timeout = catalog::timeout(&variant.name, variant.timeout_minutes.unwrap_or(self.timeout_minutes))?;
-        let cold_time = match self.cold_minutes {
-            Some(minutes) => Duration::try_from_secs_f64(minutes * 60.0)?,
-            None if kind == Kind::Setup => timeout,
-            None => Duration::ZERO,
-        };
-        let unmeasured_time = if kind == Kind::Setup { cold_time } else { timeout };
-
         Ok(Job {
             name: variant.name.clone(),
             kind,
@@ -98,10 +90,8 @@ impl CommandEntry {
             directory: ".".into(),
             needs: [&self.needs[..], &variant.needs].concat(),
             is_exclusive: self.exclusive,
-            timeout,
-            cold_time,
-            estimate: Cost::busy_for(unmeasured_time),
-            sources: String::new(),
+            timeout: catalog::timeout(variant.timeout_minutes.unwrap_or(self.timeout_minutes))?,
+            estimate: Cost::NEW_COMMAND,
         })
     }
 }

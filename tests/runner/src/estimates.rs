@@ -1,14 +1,14 @@
-//! The committed times of the jobs. They decide the order of a run and what fits into a slice, but never a job's tier.
+//! The committed times of the jobs. They decide the order of a run, and how many jobs share a CPU.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::fs;
 
 use crate::Result;
-use crate::catalog::{Job, Kind, Tier};
-use crate::results::{Cost, History, Outcome};
+use crate::catalog::{Job, Kind};
+use crate::results::{self, Cost};
 
-pub(crate) const FILE: &str = "tests/estimates.tsv";
+const FILE: &str = "tests/estimates.tsv";
 const HEADER: &str = "\
 # The seconds with which the test runner plans: those of a job's latest pass, or of a setup's longest one.
 # `make durations` writes this file.
@@ -31,14 +31,11 @@ impl Estimates {
 
     /// Writes the file again with the times of this build directory, and without the jobs that no longer exist.
     pub(crate) fn update(&self, catalog: &[Job]) -> Result<()> {
-        let histories = [
-            History::read(Tier::Quick)?,
-            History::read(Tier::All)?,
-            History::read(Tier::Release)?,
-        ];
-        let rows = catalog
-            .iter()
-            .filter_map(|job| Some((&job.name, self.updated_cost(job, &histories)?)));
+        let measured = results::costs_of_passes()?;
+        let rows = catalog.iter().filter_map(|job| {
+            let cost = self.updated_cost(job, measured.get(&job.name).copied())?;
+            Some((&job.name, cost))
+        });
 
         let mut text = HEADER.to_owned();
         for (name, cost) in BTreeMap::from_iter(rows) {
@@ -48,20 +45,18 @@ impl Estimates {
         fs::write(FILE, text).map_err(|error| format!("{FILE}: {error}").into())
     }
 
-    fn updated_cost(&self, job: &Job, histories: &[History]) -> Option<Cost> {
-        // A failure ends a job early, and a setup often finds its work done. Neither shows how long the job can take.
-        let records = histories.iter().filter_map(|history| history.latest(&job.name));
-        let passes = records.filter(|record| record.outcome == Outcome::Passed);
-        if job.kind == Kind::Setup {
-            let costs = passes.map(|record| record.cost).chain(self.cost(&job.name));
-            return costs.max_by(|left, right| left.wall.total_cmp(&right.wall));
+    fn updated_cost(&self, job: &Job, measured: Option<Cost>) -> Option<Cost> {
+        let known = self.cost(&job.name);
+        match job.kind {
+            // A setup often finds its work done, which does not show how long it can take.
+            Kind::Setup => [measured, known]
+                .into_iter()
+                .flatten()
+                .max_by(|left, right| left.wall.total_cmp(&right.wall)),
+            Kind::Command(_) => measured.or(known),
+            // Over a thousand tests take less than a second, and need no row.
+            Kind::RustTest(_) => measured.or(known).filter(|cost| cost.wall >= Cost::SHORT_TEST.wall),
         }
-
-        // Over a thousand tests take less than a second, and need no row.
-        let measured = passes.max_by_key(|record| record.finished).map(|record| record.cost);
-        let cost = measured.or(self.cost(&job.name))?;
-        let is_short = matches!(job.kind, Kind::RustTest(Tier::Quick | Tier::All)) && cost.wall < Cost::SHORT_TEST.wall;
-        (!is_short).then_some(cost)
     }
 }
 

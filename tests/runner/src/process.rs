@@ -7,7 +7,6 @@ use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use jiff::Timestamp;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::time::TimeValLike;
@@ -52,7 +51,6 @@ impl<'a> Process<'a> {
             // The variables of the outer `make`, such as TESTS, are not meant for a job's own.
             .env_remove("MAKEFLAGS")
             .env_remove("TESTS")
-            .env_remove("MINUTES")
             .env_remove("BUILD")
             .env_remove("PGO")
             .stdin(Stdio::null())
@@ -103,8 +101,6 @@ impl<'a> Process<'a> {
         Ok(Some(Record {
             name: self.job.name.clone(),
             outcome,
-            sources: self.job.sources.clone(),
-            finished: Timestamp::now().as_second(),
             cost: Cost {
                 wall: self.started.elapsed().as_secs_f64(),
                 cpu: children_cpu_seconds()? - cpu_before,

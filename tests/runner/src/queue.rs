@@ -1,5 +1,5 @@
-//! Decides which job starts next, without I/O: the first one that fits into the remaining time, while the running jobs
-//! leave CPU time unused. A setup starts only on behalf of such a job.
+//! Decides which job starts next, without I/O: the first one that is ready, while the running jobs leave CPU time
+//! unused. A setup starts only on behalf of a waiting job.
 
 use std::collections::BTreeMap;
 
@@ -27,13 +27,6 @@ enum State {
     Failed,
 }
 
-/// A requested job that has not started.
-pub(crate) struct Unstarted<'a> {
-    pub(crate) job: &'a Job,
-    /// The estimate for the job and its remaining setups, unless one of them has failed.
-    pub(crate) seconds: Option<f64>,
-}
-
 impl<'a> Queue<'a> {
     pub(crate) fn new(catalog: &'a [Job], requested: Vec<&'a Job>, cpus: usize) -> Queue<'a> {
         let setups = catalog.iter().filter(|job| job.kind == Kind::Setup);
@@ -45,12 +38,12 @@ impl<'a> Queue<'a> {
         }
     }
 
-    pub(crate) fn start_next(&mut self, seconds_left: f64) -> Option<&'a Job> {
+    pub(crate) fn start_next(&mut self) -> Option<&'a Job> {
         let load: f64 = self.running.iter().map(|job| self.load_of(job)).sum();
         if load >= self.load_max {
             return None;
         }
-        let job = self.choose(seconds_left)?;
+        let job = self.choose()?;
         self.waiting.retain(|other| other.name != job.name);
         self.running.push(job);
         self.set_state(&job.name, State::Running);
@@ -69,28 +62,15 @@ impl<'a> Queue<'a> {
         );
     }
 
-    pub(crate) fn unstarted(&self) -> impl Iterator<Item = Unstarted<'a>> {
-        self.waiting.iter().map(|job| Unstarted {
-            job,
-            seconds: self.remaining_steps(job).map(|steps| seconds(&steps)),
-        })
+    /// The requested jobs that have not started.
+    pub(crate) fn unstarted(self) -> Vec<&'a Job> {
+        self.waiting
     }
 
-    fn choose(&self, seconds_left: f64) -> Option<&'a Job> {
-        for job in &self.waiting {
-            let Some(steps) = self.remaining_steps(job).filter(|steps| seconds(steps) <= seconds_left) else {
-                continue;
-            };
-            let mut ready = steps.iter().copied().filter(|step| self.is_ready(step));
-            if let Some(step) = ready.find(|step| !step.is_exclusive || self.running.is_empty()) {
-                return Some(step);
-            }
-            // Later jobs would keep the machine busy until this one no longer fits.
-            if steps.iter().any(|step| step.is_exclusive) {
-                return None;
-            }
-        }
-        None
+    fn choose(&self) -> Option<&'a Job> {
+        let steps = self.waiting.iter().filter_map(|job| self.remaining_steps(job));
+        let mut ready = steps.flatten().filter(|step| self.is_ready(step));
+        ready.find(|step| !step.is_exclusive || self.running.is_empty())
     }
 
     /// The job's setups that have not passed yet, and the job itself; `None` if a setup has failed.
@@ -133,10 +113,6 @@ impl<'a> Queue<'a> {
     }
 }
 
-fn seconds(steps: &[&Job]) -> f64 {
-    steps.iter().map(|step| step.estimate.wall).sum()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -156,7 +132,7 @@ mod tests {
 
     fn test(name: &str, wall: f64, needs: &[&str]) -> Job {
         Job {
-            kind: Kind::Command(Tier::All),
+            kind: Kind::Command(Tier::Slow),
             ..setup(name, wall, needs)
         }
     }
@@ -173,25 +149,21 @@ mod tests {
         }
     }
 
-    fn tests(catalog: &[Job]) -> Vec<&Job> {
-        catalog.iter().filter(|job| job.kind != Kind::Setup).collect()
-    }
-
-    /// Checks the jobs that start together on one CPU, if each takes its estimate and each group ends before the next
-    /// begins. Returns the jobs that are left.
+    /// Checks the jobs that start together on one CPU, if each group ends before the next begins.
     #[track_caller]
-    fn check(catalog: &[Job], order: Vec<&Job>, mut seconds_left: f64, expected: &[&[&str]]) -> Vec<String> {
-        let mut queue = Queue::new(catalog, order, 1);
+    fn check(catalog: &[Job], expected: &[&[&str]]) {
+        let mut tests = Vec::from_iter(catalog.iter().filter(|job| job.kind != Kind::Setup));
+        sort_longest_first(&mut tests, catalog);
+        let mut queue = Queue::new(catalog, tests, 1);
+
         for group in expected {
-            let started: Vec<&Job> = std::iter::from_fn(|| queue.start_next(seconds_left)).collect();
+            let started: Vec<&Job> = std::iter::from_fn(|| queue.start_next()).collect();
             assert_eq!(Vec::from_iter(started.iter().map(|job| &job.name)), *group);
-            seconds_left -= started.iter().map(|job| job.estimate.wall).fold(0.0, f64::max);
             for job in started {
                 queue.finish(&job.name, Outcome::Passed);
             }
         }
-        assert!(queue.start_next(seconds_left).is_none());
-        queue.unstarted().map(|left| left.job.name.clone()).collect()
+        assert!(queue.unstarted().is_empty());
     }
 
     #[test]
@@ -202,42 +174,23 @@ mod tests {
             test("long", 5.0, &[]),
             test("boot", 2.0, &["bake"]),
         ];
-        let mut order = tests(&jobs);
-        sort_longest_first(&mut order, &jobs);
-        check(&jobs, order, f64::INFINITY, &[&["bake", "long"], &["boot", "short"]]);
+        check(&jobs, &[&["bake", "long"], &["boot", "short"]]);
     }
 
     #[test]
     fn sleeping_jobs_share_a_cpu() {
         let jobs = ["a", "b", "c", "d", "e"].map(|name| sleeping(test(name, 10.0, &[])));
-        check(&jobs, tests(&jobs), f64::INFINITY, &[&["a", "b", "c"], &["d", "e"]]);
+        check(&jobs, &[&["a", "b", "c"], &["d", "e"]]);
     }
 
     #[test]
-    fn exclusive_job_runs_alone_and_is_not_overtaken() {
+    fn exclusive_jobs_run_alone_at_the_end_but_their_setups_do_not() {
         let jobs = [
             setup("build", 1.0, &[]),
             exclusive(test("a", 9.0, &["build"])),
             test("b", 5.0, &[]),
             exclusive(test("c", 1.0, &[])),
-            test("d", 5.0, &[]),
         ];
-        let expected: [&[&str]; 5] = [&["build"], &["a"], &["b"], &["c"], &["d"]];
-        check(&jobs, tests(&jobs), f64::INFINITY, &expected);
-    }
-
-    #[test]
-    fn job_starts_only_if_it_fits_with_its_setups() {
-        let jobs = [
-            setup("build", 10.0, &[]),
-            setup("bake", 10.0, &["build"]),
-            setup("package", 5.0, &["build"]),
-            test("boot", 11.0, &["bake"]),
-            test("host", 15.0, &["build", "package"]),
-            test("fuzz", 31.0, &[]),
-            test("cluster", 16.0, &["package"]),
-        ];
-        let left = check(&jobs, tests(&jobs), 30.0, &[&["build"], &["package"], &["host"]]);
-        assert_eq!(left, ["boot", "fuzz", "cluster"]);
+        check(&jobs, &[&["b", "build"], &["a"], &["c"]]);
     }
 }

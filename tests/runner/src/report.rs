@@ -19,11 +19,8 @@ const FAILURE_MARKERS: [&str; 2] = ["FAIL: ", " panicked at "];
 const PROGRESS_STEP: usize = 50;
 const SLOWEST_COUNT: usize = 10;
 
-pub(crate) fn run_started(tests: usize, cpus: usize, time_limit: Option<Duration>) {
-    match time_limit {
-        Some(limit) => println!("Running up to {tests} tests on {cpus} CPUs, for {}", minutes(limit)),
-        None => println!("Running {tests} tests on {cpus} CPUs"),
-    }
+pub(crate) fn run_started(tests: usize, cpus: usize) {
+    println!("Running {tests} tests on {cpus} CPUs");
 }
 
 pub(crate) fn started(job: &Job) {
@@ -56,7 +53,7 @@ pub(crate) fn finished(record: &Record, progress: &str) {
     }
 }
 
-pub(crate) fn summary(tier: Tier, summary: &Summary, passed_earlier: usize) {
+pub(crate) fn summary(summary: &Summary) {
     let with_outcome = |wanted: &[Outcome]| -> Vec<&Record> {
         let records = summary.records();
         records.filter(|record| wanted.contains(&record.outcome)).collect()
@@ -69,13 +66,8 @@ pub(crate) fn summary(tier: Tier, summary: &Summary, passed_earlier: usize) {
     print_rows("Setups", &Vec::from_iter(&summary.setups));
     let mut slowest = Vec::from_iter(&summary.tests);
     slowest.sort_by(|left, right| right.cost.wall.total_cmp(&left.cost.wall));
-    if tier == Tier::Release {
-        print_rows("Tests", &slowest);
-    } else {
-        slowest.truncate(SLOWEST_COUNT);
-        print_rows("Slowest", &slowest);
-    }
-    print_postponed(&summary.postponed);
+    slowest.truncate(SLOWEST_COUNT);
+    print_rows("Slowest", &slowest);
     print_missing(&skipped);
     print_failures(&failed);
 
@@ -87,26 +79,11 @@ pub(crate) fn summary(tier: Tier, summary: &Summary, passed_earlier: usize) {
         minutes(summary.elapsed),
         summary.records().fold(0.0, |sum, record| sum + record.cost.cpu),
     );
-    if passed_earlier > 0 {
-        println!("{passed_earlier} more passed earlier on the same sources");
-    }
-    if !summary.postponed.is_empty() {
-        println!("{} are left for the next slice", summary.postponed.len());
-    }
     println!("Times and logs are in {DIRECTORY}");
 }
 
 fn minutes(time: Duration) -> String {
     format!("{} min {} s", time.as_secs() / 60, time.as_secs() % 60)
-}
-
-fn print_postponed(postponed: &[(&Job, f64)]) {
-    if !postponed.is_empty() {
-        println!("\nDid not fit, with the setups that they still need:");
-    }
-    for (job, seconds) in postponed {
-        println!("  {:3} min  {}", (seconds / 60.0).ceil(), job.name);
-    }
 }
 
 fn print_rows(title: &str, records: &[&Record]) {

@@ -1,15 +1,15 @@
-//! The results of the runs in this build directory. Each tier has a file with a line of JSON for each finished job.
+//! The results of the latest run of each tier in this build directory: a file with a line of JSON for each finished job.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
+use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
-use crate::catalog::{Job, Tier};
+use crate::catalog::Tier;
 
 pub(crate) const DIRECTORY: &str = "target/test-results";
 
@@ -49,28 +49,19 @@ pub(crate) struct Cost {
 }
 
 impl Cost {
-    /// The estimate for a Rust test of CI that has no estimate of its own.
+    /// The estimate for a Rust test that has no estimate of its own.
     pub(crate) const SHORT_TEST: Cost = Cost { wall: 1.0, cpu: 0.5 };
-    /// The estimate for a setup that only has to find its work done.
-    pub(crate) const REPEATED_SETUP: Cost = Cost { wall: 10.0, cpu: 10.0 };
-
-    /// The estimate for a job without a usable measurement: it keeps one CPU busy for this time.
-    pub(crate) fn busy_for(time: Duration) -> Cost {
-        Cost {
-            wall: time.as_secs_f64(),
-            cpu: time.as_secs_f64(),
-        }
-    }
+    /// The same for a command. It starts early, and counts as one busy CPU.
+    pub(crate) const NEW_COMMAND: Cost = Cost {
+        wall: 600.0,
+        cpu: 600.0,
+    };
 }
 
 #[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Record {
     pub(crate) name: String,
     pub(crate) outcome: Outcome,
-    /// The hash of what was tested.
-    pub(crate) sources: String,
-    /// Unix seconds.
-    pub(crate) finished: i64,
     #[serde(flatten)]
     pub(crate) cost: Cost,
     /// The missing prerequisites, each with its remedy.
@@ -82,20 +73,13 @@ pub(crate) struct Results {
 }
 
 impl Results {
-    /// Continues the tier's file, of which it keeps the latest record of each job.
-    pub(crate) fn open(tier: Tier) -> Result<Results> {
+    pub(crate) fn create(tier: Tier) -> Result<Results> {
         fs::create_dir_all(Path::new(DIRECTORY).join("logs"))?;
         let file = File::options().create(true).append(true).open(path(tier))?;
         file.try_lock()
             .map_err(|_| format!("`make {}` is already running here", tier.make_target()))?;
-
-        let history = History::read(tier)?;
         file.set_len(0)?;
-        let mut results = Results { file };
-        for record in history.0.values() {
-            results.append(record)?;
-        }
-        Ok(results)
+        Ok(Results { file })
     }
 
     pub(crate) fn append(&mut self, record: &Record) -> Result<()> {
@@ -104,31 +88,22 @@ impl Results {
     }
 }
 
-/// The latest record of each job that has run in one tier.
-pub(crate) struct History(BTreeMap<String, Record>);
-
-impl History {
-    /// Ignores a line that a crash has cut off; its job runs again.
-    pub(crate) fn read(tier: Tier) -> Result<History> {
+/// The times of the jobs that have passed, by name. A failure ends a job early, so its time says nothing.
+pub(crate) fn costs_of_passes() -> Result<BTreeMap<String, Cost>> {
+    let mut costs = BTreeMap::new();
+    for &tier in Tier::value_variants() {
         let text = match fs::read_to_string(path(tier)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             text => text?,
         };
-        let records = text
-            .lines()
-            .filter_map(|line| serde_json::from_str::<Record>(line).ok());
-        let finished = records.filter(|record| record.outcome != Outcome::NotRun);
-        Ok(History(finished.map(|record| (record.name.clone(), record)).collect()))
+        for line in text.lines() {
+            let record: Record = serde_json::from_str(line)?;
+            if record.outcome == Outcome::Passed {
+                costs.insert(record.name, record.cost);
+            }
+        }
     }
-
-    pub(crate) fn latest(&self, job: &str) -> Option<&Record> {
-        self.0.get(job)
-    }
-
-    pub(crate) fn has_passed(&self, job: &Job) -> bool {
-        self.latest(&job.name)
-            .is_some_and(|record| record.outcome == Outcome::Passed && record.sources == job.sources)
-    }
+    Ok(costs)
 }
 
 pub(crate) fn log_path(job: &str) -> PathBuf {

@@ -8,7 +8,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::catalog::{Job, Kind, Tier};
 use crate::concurrency::{ConcurrencyLimit, SAMPLE_INTERVAL};
 use crate::process::{self, Process};
-use crate::queue::{Queue, Unstarted};
+use crate::queue::Queue;
 use crate::results::{Outcome, Record, Results};
 use crate::{Result, report};
 
@@ -16,8 +16,6 @@ pub(crate) struct Run<'a> {
     pub(crate) catalog: &'a [Job],
     pub(crate) tier: Tier,
     pub(crate) cpus: NonZeroUsize,
-    /// It only keeps jobs from starting. A job that takes longer than its estimate still finishes.
-    pub(crate) time_limit: Option<Duration>,
 }
 
 #[derive(Default)]
@@ -26,8 +24,6 @@ pub(crate) struct Summary<'a> {
     pub(crate) tests: Vec<Record>,
     /// The jobs that did not start because of an interruption or a failed setup.
     pub(crate) blocked: Vec<&'a Job>,
-    /// The jobs that did not fit into the time limit, each with the seconds that it still needs.
-    pub(crate) postponed: Vec<(&'a Job, f64)>,
     pub(crate) elapsed: Duration,
 }
 
@@ -45,7 +41,7 @@ impl<'a> Run<'a> {
     /// After SIGINT, SIGTERM or SIGHUP, it ends the running jobs and starts no others.
     pub(crate) async fn execute(&self, jobs: Vec<&'a Job>, mut results: Results) -> Result<Summary<'a>> {
         let test_count = jobs.iter().filter(|job| job.kind != Kind::Setup).count();
-        report::run_started(test_count, self.cpus.get(), self.time_limit);
+        report::run_started(test_count, self.cpus.get());
         let mut child_exit = signal(SignalKind::child())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
@@ -58,12 +54,9 @@ impl<'a> Run<'a> {
         let started = process::now();
         loop {
             let limit = concurrency.update(running.len())?;
-            let seconds_left = self.time_limit.map_or(f64::INFINITY, |limit| {
-                limit.as_secs_f64() - started.elapsed().as_secs_f64()
-            });
             while !is_interrupted
                 && running.len() < limit
-                && let Some(job) = queue.start_next(seconds_left)
+                && let Some(job) = queue.start_next()
             {
                 running.push(Process::spawn(job, self.tier)?);
                 report::started(job);
@@ -97,12 +90,7 @@ impl<'a> Run<'a> {
                 }
             }
         }
-        for Unstarted { job, seconds } in queue.unstarted() {
-            match seconds {
-                Some(seconds) if !is_interrupted => summary.postponed.push((job, seconds)),
-                _ => summary.blocked.push(job),
-            }
-        }
+        summary.blocked = queue.unstarted();
         summary.elapsed = started.elapsed();
         Ok(summary)
     }

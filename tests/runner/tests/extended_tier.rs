@@ -1,0 +1,32 @@
+//! The table in `docs/testing.md` that says which change calls for which job.
+
+use std::path::Path;
+use std::process::Command;
+
+const CHECKOUT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+
+/// The extended jobs that these filters select, without the Rust tests.
+fn select(filters: &[&str]) -> String {
+    let output = Command::new(env!("CARGO_BIN_EXE_test-runner"))
+        .args(["--tiers=extended", "--list"])
+        .args(filters)
+        .current_dir(CHECKOUT)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn some_change_calls_for_each_extended_job() {
+    let page = std::fs::read_to_string(Path::new(CHECKOUT).join("docs/testing.md")).unwrap();
+    let table = page.lines().skip_while(|line| !line.starts_with("| a change in"));
+    let rows = table.skip(2).take_while(|line| line.starts_with('|'));
+    let filters: Vec<&str> = rows
+        .flat_map(|row| row.rsplit('`').nth(1).unwrap().split(' '))
+        .filter(|filter| !filter.ends_with("::"))
+        .collect();
+
+    assert!(!filters.is_empty(), "the table was not found");
+    assert_eq!(select(&filters), select(&[]));
+}
