@@ -18,6 +18,7 @@ fn crate_dependencies_follow_the_layering() {
         ("consensus", &["raft_types"]),
         ("golden", &[]),
         ("prerequisites", &[]),
+        ("s3s-test", &[]),
         ("proto", &[]),
         ("certificates", &[]),
         ("dialer", &["certificates"]),
