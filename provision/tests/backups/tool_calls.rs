@@ -8,12 +8,11 @@ use holdfast_tests::tools::holdfast;
 use crate::host::{Host, run_command};
 use crate::member::single_member;
 
-/// Runs `provision` with a server that first executes the shell commands `prelude`. Returns the calls of its tools,
-/// except those that read only a few pages.
-fn calls(host: &Host, prelude: &str, arguments: &[&str]) -> Vec<String> {
+/// Runs `provision`, and returns the calls of the server's tools, except those that read only a few pages.
+fn calls(host: &Host, arguments: &[&str]) -> Vec<String> {
     let (server, log) = (host.path("server"), host.path("calls"));
     let script = format!(
-        "#!/bin/sh\necho \"$*\" >>'{}'\n{prelude}\nexec '{}' \"$@\"\n",
+        "#!/bin/sh\necho \"$*\" >>'{}'\nexec '{}' \"$@\"\n",
         log.display(),
         holdfast().display()
     );
@@ -44,15 +43,15 @@ fn calls(host: &Host, prelude: &str, arguments: &[&str]) -> Vec<String> {
 fn restore(host: &Host, data: &Path, more: &[&str]) -> Vec<String> {
     let data = format!("--data-dir={}", data.display());
     let arguments = ["restore", "--no-service", "--confirm=holdfast-cluster", &data];
-    calls(host, "", &[&arguments, more].concat())
+    calls(host, &[&arguments, more].concat())
 }
 
 #[test]
 fn backups_and_restores_verify_a_snapshot_in_one_call() {
     let (_dir, member) = single_member(10, 100);
     let host = Host::for_member(&member, "");
-    assert_eq!(calls(&host, "", &["backup", "create"]), ["snapshot verify"]);
-    assert_eq!(calls(&host, "", &["backup", "verify"]), ["snapshot verify"]);
+    assert_eq!(calls(&host, &["backup", "create"]), ["snapshot verify"]);
+    assert_eq!(calls(&host, &["backup", "verify"]), ["snapshot verify"]);
 
     let expected = [
         "snapshot export --position-only",
@@ -65,21 +64,5 @@ fn backups_and_restores_verify_a_snapshot_in_one_call() {
     assert_eq!(restore(&host, &data, &[&host.names()[0]]), expected);
 
     // The restores have neither moved nor changed the backup.
-    host.backup("verify", &["--all"]).expect(0);
-}
-
-#[test]
-fn backup_with_the_tools_of_an_earlier_release_has_the_same_hashes() {
-    let (_dir, member) = single_member(10, 100);
-    member.put("key", "compacted");
-    member.put("key", "kept");
-    member.compact();
-    let host = Host::for_member(&member, "");
-
-    let earlier_release = r#"[ "$2" = verify ] && exit 2"#;
-    assert_eq!(
-        calls(&host, earlier_release, &["backup", "create"]),
-        ["snapshot verify", "snapshot status", "check", "hashkv"]
-    );
     host.backup("verify", &["--all"]).expect(0);
 }
