@@ -57,6 +57,8 @@ pub(crate) struct Job {
     pub(crate) needs: Vec<String>,
     /// No other job runs beside this one.
     pub(crate) is_exclusive: bool,
+    /// The job boots virtual machines.
+    pub(crate) has_guests: bool,
     pub(crate) timeout: Duration,
     pub(crate) estimate: Cost,
 }
@@ -206,6 +208,7 @@ impl RustSettings {
             directory: test.directory,
             needs,
             is_exclusive: false,
+            has_guests: false,
             estimate: Cost::SHORT_TEST,
         })
     }

@@ -17,6 +17,8 @@ pub(crate) struct CommandEntry {
     needs: Vec<String>,
     #[serde(default)]
     exclusive: bool,
+    #[serde(default)]
+    guests: bool,
     timeout_minutes: f64,
     #[serde(default)]
     variants: Vec<Variant>,
@@ -90,6 +92,7 @@ impl CommandEntry {
             directory: ".".into(),
             needs: [&self.needs[..], &variant.needs].concat(),
             is_exclusive: self.exclusive,
+            has_guests: self.guests,
             timeout: catalog::timeout(variant.timeout_minutes.unwrap_or(self.timeout_minutes))?,
             estimate: Cost::NEW_COMMAND,
         })

@@ -18,6 +18,10 @@ use crate::results::{Cost, Outcome, Record, log_path};
 
 /// The time between SIGTERM and SIGKILL, in which a script shuts its containers down.
 const GRACE_PERIOD: Duration = Duration::from_secs(120);
+/// Each service of a container has a session, so a job with containers has about ten. An emulated guest beside such
+/// jobs took nine times as long to boot. Nice -10 gives its one session the same weight. Without root, that fails, but
+/// no containers run either.
+const WITH_WEIGHT_OF_CONTAINERS: &str = r#"echo -10 2>/dev/null >/proc/self/autogroup; exec "$@""#;
 
 pub(crate) struct Process<'a> {
     pub(crate) job: &'a Job,
@@ -38,6 +42,9 @@ impl<'a> Process<'a> {
         // A session is a process group to end, and the kernel's unit for sharing CPU time (autogroup). Without one for
         // each job, the services of a container or the threads of a load test would starve the other jobs.
         let mut command = Command::new("setsid");
+        if job.has_guests {
+            command.args(["sh", "-c", WITH_WEIGHT_OF_CONTAINERS, "sh"]);
+        }
         if job.is_rust_test() && tier != Tier::Quick && can_unshare_mounts() {
             // A container that another job starts would inherit this test's mounts, and keep them busy.
             command.args(["unshare", "--mount"]);

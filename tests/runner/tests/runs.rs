@@ -220,3 +220,18 @@ fn job_in_the_terminal_fails_with_its_command_or_setup() {
     checkout.write("offline", "");
     checkout.check(&["--job=adopt"], 2, &["dist", "etcd"]);
 }
+
+#[test]
+fn only_a_job_with_guests_gets_more_weight() {
+    // Without the kernel's feature or without root, the job must still run.
+    let probe = ["sh", "-c", "echo -10 >/proc/self/autogroup"];
+    let can_be_raised = Command::new("setsid").args(probe).output().unwrap().status.success();
+    let report = "grep -so -- -10$ /proc/self/autogroup >>target/ran || true";
+    let checkout = Checkout::new(&[
+        job("boot", "release", report) + "guests = true\n",
+        job("host", "release", report),
+    ]);
+
+    let raised: &[&str] = if can_be_raised { &["-10"] } else { &[] };
+    checkout.check(&["--tiers=release"], 0, &[&["boot"], raised, &["host"]].concat());
+}
