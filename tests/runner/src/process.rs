@@ -19,8 +19,8 @@ use crate::results::{Cost, Outcome, Record, log_path};
 /// The time between SIGTERM and SIGKILL, in which a script shuts its containers down.
 const GRACE_PERIOD: Duration = Duration::from_secs(120);
 /// Each service of a container has a session, so a job with containers has about ten. An emulated guest beside such
-/// jobs took nine times as long to boot. Nice -10 gives its one session the same weight. Without root, that fails, but
-/// no containers run either.
+/// jobs boots about six times as fast with nice -10, which gives its one session the same weight. Without root, that
+/// fails, but no containers run either.
 const WITH_WEIGHT_OF_CONTAINERS: &str = r#"echo -10 2>/dev/null >/proc/self/autogroup; exec "$@""#;
 
 pub(crate) struct Process<'a> {
