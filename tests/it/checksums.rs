@@ -202,6 +202,26 @@ async fn changed_role_is_reported_and_fails_the_check_and_the_start() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn database_without_its_bucket_of_keys_is_damaged_and_not_empty() {
+    let mut member = single_member().await;
+    member.terminate_async().await;
+
+    // The bucket's name comes first in its entry. The keys go on with a hyphen.
+    let path = member.dir().database();
+    let mut bytes = fs::read(&path).expect("readable");
+    for at in 0..bytes.len() - 4 {
+        if bytes[at..].starts_with(b"key") && !b"-C".contains(&bytes[at + 3]) {
+            bytes[at + 2] = b'x';
+        }
+    }
+    fs::write(&path, bytes).expect("written");
+
+    assert_contains(&check(&member).failure(3), "bucket key is missing");
+    member.launch();
+    assert_eq!(member.wait_for_exit(30).code(), Some(3));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changed_key_fails_the_start_unless_the_scrub_is_off() {
     let mut member = single_member().await;
     member.terminate_async().await;

@@ -365,6 +365,7 @@ fn database_hash(committed: &Committed) -> Result<u32, StorageError> {
                 schema::TERM,
                 schema::STORAGE_VERSION,
                 schema::STATE_CHECKSUM,
+                schema::MARKS_CHECKSUM,
             ];
             if is_meta && excluded.contains(&&key[..]) {
                 continue;

@@ -194,6 +194,7 @@ pub(super) async fn listen_and_publish(
         Ok(published) => published?,
         Err(_) => published.await?,
     }
+    super::auth_request::fulfil(config, member).await?;
     root_password::require_auth(&member.state().auth)?;
     if config.corruption_checks.at_start {
         let compared = corruption::check_at_start(member).await;

@@ -1,5 +1,6 @@
 //! `holdfast serve`: runs a member with a configuration until a signal stops it.
 
+mod auth_request;
 mod diverged;
 mod guarded_disk;
 mod listeners;

@@ -151,12 +151,12 @@ async fn restore_output_matches_etcdutl() {
         if EtcdVersion::reference() < EtcdVersion::V3_7 {
             assert_eq!(inspect(&ours, &["log"]), inspect(&theirs, &["log"]), "{flags:?}");
         }
-        // All other metadata is the same; etcd's tool leaves the old cluster's voting members and checksum in the database.
+        // All other metadata is the same; etcd's tool leaves the old cluster's voting members and checksums in the database.
         let meta = |dir| {
             let lines = inspect(dir, &["bucket", "meta"]);
             lines
                 .lines()
-                .filter(|line| !line.starts_with("confState") && !line.starts_with("holdfastStateChecksum"))
+                .filter(|line| !line.starts_with("confState") && !line.starts_with("holdfast"))
                 .map(str::to_owned)
                 .collect::<Vec<_>>()
         };

@@ -52,6 +52,9 @@ pub(super) struct Arguments {
     /// Check the data and print its position, but save no backup.
     #[arg(long, conflicts_with_all = ["log", "database", "without_wal"])]
     position_only: bool,
+    /// Also print the users and roles unless they are damaged, and leave the keys unverified; used by provision.
+    #[arg(long, hide = true)]
+    users: bool,
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
@@ -113,7 +116,14 @@ fn apply_log(
     };
 
     // With changed records, the position still says how many writes another source lacks.
-    let damage = find_damage(&replay.apply_loop.machine().view())?;
+    let view = replay.apply_loop.machine().view();
+    let changed_state = find_changed_state(&view)?;
+    let has_users = arguments.users && changed_state.is_none();
+    let damage = match changed_state {
+        None if !arguments.users => view.verify_all_checksums()?.problem(),
+        changed => changed,
+    };
+    drop(view);
 
     // Only the log has the IDs.
     let (own_id, cluster_id) = owner.unzip();
@@ -141,7 +151,7 @@ fn apply_log(
     replay.apply_all(continuation(&entries, committed))?;
     let (last, revision) = (replay.apply_loop.applied(), replay.revision());
 
-    let summary = json!({
+    let mut summary = json!({
         "cluster_id": cluster_id.map(|id| format!("{id:x}")),
         "term": last.term,
         "index": last.index,
@@ -152,16 +162,18 @@ fn apply_log(
         "other_voters": other_voters,
         "damage": damage,
     });
+    if has_users {
+        summary["users"] = json!(replay.apply_loop.machine().auth().records());
+    }
     Ok((replay, format!("{summary}\n")))
 }
 
-/// Describes what differs from its checksum.
-fn find_damage(view: &mvcc::View) -> Result<Option<String>, CommandError> {
+/// Describes what differs from its checksum, apart from the keys.
+fn find_changed_state(view: &mvcc::View) -> Result<Option<String>, CommandError> {
     match state_machine::verify_stored_state(view.committed()) {
-        Err(state_machine::StateMachineError::Changed { what }) => return Ok(Some(what)),
-        verified => verified?,
+        Err(state_machine::StateMachineError::Changed { what }) => Ok(Some(what)),
+        verified => Ok(verified.map(|()| None)?),
     }
-    Ok(view.verify_all_checksums()?.problem())
 }
 
 fn reopen(disk: &Arc<dyn Disk>, paths: &DataDirPaths) -> Result<RecoveredDataDir, DataDirError> {

@@ -18,7 +18,7 @@ use holdfast_server::console::print_error;
 use holdfast_server::for_tools::bootstrap_entries;
 use member::{DataDirPaths, create_dir_durably};
 use mvcc::Revision;
-use state_machine::{NewCluster, StateMachine};
+use state_machine::{AuthRecords, NewCluster, StateMachine};
 use storage::disk::{Disk, OpenMode, parent_dir};
 use storage::raft_snapshot::RaftSnapshot;
 use storage::wal::{self, HardState, Index, NodeId, Record, Term};
@@ -43,6 +43,8 @@ pub(super) struct RestorePlan {
     pub(super) identity: NodeIdentity,
     pub(super) cluster: NewCluster,
     pub(super) bump: Option<RevisionBump>,
+    /// They replace the users and roles of the backup.
+    pub(super) users: Option<AuthRecords>,
 }
 
 /// Whether a backup must end with a hash.
@@ -311,6 +313,9 @@ fn restore_to_staging(
     if plan.bump.is_some() {
         mvcc::bump_revision(revision, &mut batch);
     }
+    if let Some(users) = &plan.users {
+        users.replace_in(store.committed(), &mut batch)?;
+    }
     store.commit(batch)?;
 
     // 2. The raft snapshot.
@@ -418,6 +423,7 @@ mod tests {
             client_urls: Vec::new(),
         };
         RestorePlan {
+            users: None,
             snapshot: BACKUP.into(),
             hash_check: HashCheck::Required,
             data_dir: DATA.into(),

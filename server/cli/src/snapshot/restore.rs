@@ -50,6 +50,9 @@ pub(super) struct Arguments {
     /// Mark older revisions as compacted, so that watches from them are canceled. Requires --bump-revision.
     #[arg(long)]
     mark_compacted: bool,
+    /// Take the users and roles from standard input, as `snapshot status --users` prints them; used by provision.
+    #[arg(long, hide = true)]
+    users: bool,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = TextOrJson::Simple, value_name = "FORM")]
     write_out: TextOrJson,
@@ -116,6 +119,12 @@ fn plan(arguments: &Arguments) -> Result<RestorePlan, CommandError> {
             return Err(CommandError::usage(text));
         }
     };
+    let users = arguments
+        .users
+        .then(|| serde_json::from_reader(std::io::stdin().lock()));
+    let users = users
+        .transpose()
+        .map_err(|error| CommandError::usage(format!("--users: {error}")))?;
     let default_dir = || PathBuf::from(format!("{}.etcd", arguments.name));
     Ok(RestorePlan {
         snapshot: arguments.file.clone(),
@@ -129,5 +138,6 @@ fn plan(arguments: &Arguments) -> Result<RestorePlan, CommandError> {
         identity,
         cluster: NewCluster::new(members),
         bump,
+        users,
     })
 }

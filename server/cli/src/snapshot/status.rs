@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use mvcc::{KeyRange, Revision};
-use state_machine::{StateMachine, schema};
+use serde_json::json;
+use state_machine::{Auth, StateMachine, schema};
 use storage::disk::Disk;
 use storage::disk::real::RealDisk;
 use storage::{Committed, StorageError, open_read_only};
@@ -23,12 +24,20 @@ pub(super) struct Arguments {
     /// Count only the keys that exist.
     #[arg(long)]
     current_keys: bool,
+    /// Print only the users and roles, as JSON; used by provision.
+    #[arg(long, hide = true)]
+    users: bool,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = OutputFormat::Simple, value_name = "FORM")]
     write_out: OutputFormat,
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
+    if arguments.users {
+        let (committed, _lock) = open_read_only(&RealDisk, &arguments.file)?;
+        state_machine::verify_stored_state(&committed)?;
+        return Ok(format!("{}\n", json!(Auth::load(&committed)?.records())));
+    }
     let status = SnapshotStatus::from_file(&RealDisk, &arguments.file, arguments.current_keys)?;
     Ok(format_columns(arguments.write_out, &status.columns()))
 }

@@ -28,6 +28,9 @@ pub enum MvccError {
     /// The storage failed.
     #[error(transparent)]
     Storage(#[from] storage::StorageError),
+    /// The file has checksums of records, so it has had this bucket too.
+    #[error("bucket {0} is missing; {DAMAGE_ADVICE}")]
+    MissingBucket(&'static str),
     /// A key of bucket `key` or a compaction mark of bucket `meta` is invalid.
     #[error("bucket {bucket} contains the entry {entry}, which {what}; {DAMAGE_ADVICE}")]
     InvalidEntry {

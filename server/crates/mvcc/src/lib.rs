@@ -6,6 +6,7 @@
 
 mod error;
 mod located;
+mod marks;
 mod range;
 mod record;
 mod revision;
@@ -42,6 +43,7 @@ pub use error::{MvccError, ReadError, RevisionError};
 pub use hash::KeyHash;
 pub use key_block::KEY_BYTES_MAX;
 pub use key_index::FoundChanges;
+pub use marks::CompactionMarks;
 pub use range::{KeyRange, RangeContent, RangeOrder, RangeQuery, RangeResult, RecordList, RevisionFilters, SortBy};
 pub use record::{KeyValue, LeaseId, MalformedRecord, RecordFields};
 pub use restore::stored_revision;

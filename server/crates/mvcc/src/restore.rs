@@ -14,11 +14,11 @@ use bytes::Bytes;
 use storage::{Bucket, Committed, key_prefix};
 
 use crate::checkpoint::Checkpoint;
-use crate::compaction::{FINISHED_MARK, META_BUCKET, SCHEDULED_MARK};
 use crate::error::MvccError;
 use crate::history::KeyChange;
 use crate::key_block::{KEY_BYTES_MAX, shared_length};
 use crate::key_index::{IndexRecord, KeyIndex};
+use crate::marks::CompactionMarks;
 use crate::record::{LeaseId, MalformedRecord, RecordFields};
 use crate::revision::{ChangePosition, RecordKey, Revision, SUB_MAX, encode_live};
 use crate::state::{KEY_BUCKET, decode_record_key};
@@ -297,24 +297,7 @@ pub fn stored_revision(committed: &Committed) -> Result<Revision, MvccError> {
 
 /// The revision of the last compaction, which need not have finished.
 pub(crate) fn stored_compaction(committed: &Committed) -> Result<Option<Revision>, MvccError> {
-    let meta = committed.bucket(META_BUCKET)?;
-    Ok(read_mark(meta.as_ref(), SCHEDULED_MARK)?.max(read_mark(meta.as_ref(), FINISHED_MARK)?))
-}
-
-/// Reads a compaction mark.
-pub(crate) fn read_mark(meta: Option<&Bucket>, name: &'static str) -> Result<Option<Revision>, MvccError> {
-    let Some(meta) = meta else { return Ok(None) };
-    let Some(mark) = meta.get(name.as_bytes())? else {
-        return Ok(None);
-    };
-    match RecordKey::decode(&mark) {
-        Some(key) => Ok(Some(key.position.revision)),
-        None => Err(MvccError::InvalidEntry {
-            bucket: META_BUCKET,
-            entry: name.to_owned(),
-            what: "does not hold a revision",
-        }),
-    }
+    Ok(CompactionMarks::read(committed)?.latest())
 }
 
 #[cfg(test)]

@@ -15,12 +15,13 @@ use storage::{Batch, Committed};
 
 use crate::checkpoint::{Checkpoint, IndexSnapshot};
 use crate::checksums::{self, CHECKSUM_BUCKET, ChecksumReport, ChecksumWriter};
-use crate::compaction::{Compaction, FINISHED_MARK, META_BUCKET, SCHEDULED_MARK};
+use crate::compaction::{Compaction, META_BUCKET};
 use crate::error::{MvccError, ReadError};
+use crate::marks::CompactionMarks;
 use crate::range::{RangeQuery, RangeResult};
 use crate::recent::RecentRecords;
 use crate::record::{KeyValue, LeaseId};
-use crate::restore::{read_mark, restore, restore_from};
+use crate::restore::{restore, restore_from};
 use crate::revision::Revision;
 use crate::shared_index::SharedIndex;
 use crate::state::{KEY_BUCKET, StoreState};
@@ -95,11 +96,13 @@ impl Store {
         let meta = committed.bucket(META_BUCKET)?;
         for (name, bucket) in [(KEY_BUCKET, &records), (META_BUCKET, &meta)] {
             if bucket.is_none() {
+                if committed.bucket(CHECKSUM_BUCKET)?.is_some() {
+                    return Err(MvccError::MissingBucket(name));
+                }
                 batch.create_bucket(name);
             }
         }
-        let scheduled = read_mark(meta.as_ref(), SCHEDULED_MARK)?;
-        let finished = read_mark(meta.as_ref(), FINISHED_MARK)?;
+        let CompactionMarks { scheduled, finished } = CompactionMarks::read(&committed)?;
         let compacted = scheduled.max(finished);
         let first_indexed = checkpoint.as_ref().map_or(Revision(0), |it| it.revision().next());
         let restored = match checkpoint {

@@ -1,6 +1,6 @@
-//! A checksum of the stored users, roles and leases, which etcd's format lacks.
+//! Checksums of the stored users, roles and leases, and of the compaction marks, which etcd's format lacks.
 //!
-//! Every commit stores it in [`schema::META`], in the page that has the applied position anyway:
+//! Every commit stores the first in [`schema::META`], in the page that has the applied position anyway:
 //!
 //! ```text
 //! index, term, revision, auth revision (8 bytes each), sum (4 bytes), CRC-32C of these (4 bytes); all big endian
@@ -8,12 +8,19 @@
 //!
 //! The sum adds the CRC-32C of each record, so a change costs one hash. etcd and release 0.5.0 do not update it, so it counts
 //! only for the [`StateVersion`] that it names.
+//!
+//! A changed mark changes the revision in that version, so the marks have a key of their own. Release 0.6.0 does not
+//! update this one either.
+//!
+//! ```text
+//! scheduled, finished (8 bytes each, -1 for none), CRC-32C of the version and of these (4 bytes); all big endian
+//! ```
 
 use std::collections::HashMap;
 
 use bytes::{BufMut as _, Bytes};
 use crc32c::{crc32c, crc32c_append};
-use mvcc::Revision;
+use mvcc::{CompactionMarks, Revision};
 use storage::{Batch, Committed, StorageError};
 
 use crate::apply::{LogPosition, read_position};
@@ -25,6 +32,8 @@ const BUCKETS: [&str; 4] = [schema::AUTH, schema::AUTH_USERS, schema::AUTH_ROLES
 
 /// Every new or restored cluster begins in this term, so a position in it does not identify a state.
 const FIRST_TERM: u64 = 1;
+
+const NO_MARK: Revision = Revision(-1);
 
 /// Changes whenever etcd 3.5 or later, or release 0.5.0, changes one of the records. The position alone would repeat,
 /// because a restore by their tools starts the log again.
@@ -41,11 +50,15 @@ pub(crate) struct StateChecksum {
     /// The checksum of each record, by key, for each of [`BUCKETS`].
     records: [HashMap<Box<[u8]>, u32>; BUCKETS.len()],
     sum: u32,
+    marks: CompactionMarks,
 }
 
 impl StateChecksum {
-    pub(crate) fn load(committed: &Committed) -> Result<StateChecksum, StorageError> {
-        let mut checksum = StateChecksum::default();
+    pub(crate) fn load(committed: &Committed) -> Result<StateChecksum, StateMachineError> {
+        let mut checksum = StateChecksum {
+            marks: CompactionMarks::read(committed)?,
+            ..StateChecksum::default()
+        };
         for (slot, name) in BUCKETS.into_iter().enumerate() {
             if let Some(bucket) = committed.bucket(name)? {
                 bucket.visit(|key, value| {
@@ -61,11 +74,13 @@ impl StateChecksum {
     /// commits then keep showing that.
     pub(crate) fn continue_stored(&mut self, committed: &Committed) -> Result<(), StateMachineError> {
         self.sum = stored_sum(committed)?.unwrap_or(self.sum);
+        self.marks = true_marks(committed)?;
         Ok(())
     }
 
     /// Follows the changes of a batch that is about to be committed.
     pub(crate) fn follow(&mut self, batch: &Batch) {
+        self.marks.follow(batch);
         for (slot, name) in BUCKETS.into_iter().enumerate() {
             for (key, value) in batch.changes(name) {
                 self.set(slot, key, value.as_deref());
@@ -78,6 +93,8 @@ impl StateChecksum {
         if version.applied.term > FIRST_TERM {
             let key = Bytes::from_static(schema::STATE_CHECKSUM);
             batch.put(schema::META, key, encode(version, self.sum));
+            let key = Bytes::from_static(schema::MARKS_CHECKSUM);
+            batch.put(schema::META, key, encode_marks(version, self.marks));
         }
     }
 
@@ -98,11 +115,16 @@ impl StateChecksum {
     }
 }
 
-/// Compares the users, roles and leases in the file with their checksum.
+/// Compares the users, roles, leases and compaction marks in the file with their checksums.
 ///
 /// # Errors
 /// If they have changed, or the file cannot be read.
 pub fn verify_stored_state(committed: &Committed) -> Result<(), StateMachineError> {
+    if true_marks(committed)? != CompactionMarks::read(committed)? {
+        return Err(StateMachineError::Changed {
+            what: "a compaction mark has changed on disk".to_owned(),
+        });
+    }
     match stored_sum(committed)? {
         Some(sum) if sum != StateChecksum::load(committed)?.sum => Err(StateMachineError::Changed {
             what: "a user, a role or a lease has changed on disk".to_owned(),
@@ -137,14 +159,60 @@ fn stored_sum(committed: &Committed) -> Result<Option<u32>, StateMachineError> {
     Ok(sum.filter(|sum| encode(version, *sum) == stored))
 }
 
-fn encode(version: StateVersion, sum: u32) -> Bytes {
+/// The marks that were written: those in the checksum if it is for this version of the file, and else those in the file.
+fn true_marks(committed: &Committed) -> Result<CompactionMarks, StateMachineError> {
+    let found = CompactionMarks::read(committed)?;
+    let meta = committed.bucket(schema::META)?;
+    let stored = meta.map(|meta| meta.get(schema::MARKS_CHECKSUM)).transpose()?.flatten();
+    let stored = stored.unwrap_or_default();
+    let ([scheduled, finished], _) = stored.as_chunks() else {
+        return Ok(found);
+    };
+
+    let decode = |bytes: &[u8; 8]| Some(Revision(i64::from_be_bytes(*bytes))).filter(|mark| *mark != NO_MARK);
+    let written = CompactionMarks {
+        scheduled: decode(scheduled),
+        finished: decode(finished),
+    };
+    let compacted = written.latest().unwrap_or_default();
+    let version = StateVersion {
+        applied: read_position(committed)?,
+        revision: mvcc::last_record_revision(committed)?
+            .max(compacted)
+            .max(Revision::FIRST),
+        auth_revision: stored_auth_revision(committed)?,
+    };
+
+    // Another program finishes a scheduled compaction without applying an entry.
+    let was_finished = found.scheduled == written.scheduled && found.finished == written.scheduled;
+    if was_finished || encode_marks(version, written) != stored {
+        return Ok(found);
+    }
+    Ok(written)
+}
+
+fn encode_version(version: StateVersion) -> Vec<u8> {
     let mut bytes = Vec::new();
     bytes.put_u64(version.applied.index);
     bytes.put_u64(version.applied.term);
     bytes.put_i64(version.revision.0);
     bytes.put_u64(version.auth_revision);
+    bytes
+}
+
+fn encode(version: StateVersion, sum: u32) -> Bytes {
+    let mut bytes = encode_version(version);
     bytes.put_u32(sum);
     bytes.put_u32(crc32c(&bytes));
+    bytes.into()
+}
+
+fn encode_marks(version: StateVersion, marks: CompactionMarks) -> Bytes {
+    let mut bytes = Vec::new();
+    for mark in [marks.scheduled, marks.finished] {
+        bytes.put_i64(mark.unwrap_or(NO_MARK).0);
+    }
+    bytes.put_u32(crc32c_append(crc32c(&encode_version(version)), &bytes));
     bytes.into()
 }
 
@@ -170,6 +238,15 @@ mod tests {
         assert_eq!(
             format!("{stored:x}"),
             "000000000000012c000000000000000200000000000000090000000000000005e800894455352ee7"
+        );
+
+        let marks = CompactionMarks {
+            scheduled: Some(Revision(7)),
+            finished: None,
+        };
+        assert_eq!(
+            format!("{:x}", encode_marks(version, marks)),
+            "0000000000000007ffffffffffffffff58f08e26"
         );
     }
 }

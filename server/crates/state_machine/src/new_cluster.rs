@@ -56,8 +56,10 @@ impl NewCluster {
             batch.put(schema::MEMBERS, key, go_json(member).into());
         }
 
-        // The new cluster may reach the position that the checksum names.
-        batch.delete(schema::META, Bytes::from_static(schema::STATE_CHECKSUM));
+        // The new cluster may reach the position that the checksums name.
+        for key in [schema::STATE_CHECKSUM, schema::MARKS_CHECKSUM] {
+            batch.delete(schema::META, Bytes::from_static(key));
+        }
         let LogPosition { index, term } = self.position();
         let voters: Vec<_> = self.members.iter().map(|member| member.id).collect();
         for (key, value) in [

@@ -48,6 +48,8 @@ pub const CONF_STATE: &[u8] = b"confState";
 pub const STORAGE_VERSION: &[u8] = b"storageVersion";
 /// In [`META`]: the checksum of users, roles and leases. etcd does not have this key.
 pub const STATE_CHECKSUM: &[u8] = b"holdfastStateChecksum";
+/// In [`META`]: the checksum of the compaction marks. etcd does not have this key.
+pub const MARKS_CHECKSUM: &[u8] = b"holdfastMarksChecksum";
 /// In [`CLUSTER`]: the cluster version as a string, `X.Y.0`.
 pub const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 /// In [`CLUSTER`]: the cluster version as it would be without a downgrade. etcd does not have this key.

@@ -184,9 +184,12 @@ fn compare(
     revisions: &RangeInclusive<Revision>,
     mut report: impl FnMut(Mismatch),
 ) -> Result<u64, MvccError> {
-    let (Some(chunks), Some(records)) = (committed.bucket(CHECKSUM_BUCKET)?, committed.bucket(KEY_BUCKET)?) else {
+    let Some(chunks) = committed.bucket(CHECKSUM_BUCKET)? else {
         return Ok(0);
     };
+    let records = committed
+        .bucket(KEY_BUCKET)?
+        .ok_or(MvccError::MissingBucket(KEY_BUCKET))?;
     let compacted = stored_compaction(committed)?;
     let pruned = chunks.get(PRUNED_MARK.as_bytes())?;
 

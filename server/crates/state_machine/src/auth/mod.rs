@@ -7,6 +7,7 @@ mod changes;
 mod checks;
 mod key_set;
 mod records;
+mod transfer;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
@@ -19,6 +20,7 @@ use crate::command::{Identity, Permission, PermissionKind};
 pub use changes::NewPassword;
 use key_set::KeySet;
 pub(crate) use records::stored_auth_revision;
+pub use transfer::AuthRecords;
 
 /// Name of the user and of the role with all permissions.
 pub const ROOT: &str = "root";

@@ -69,16 +69,7 @@ impl Auth {
     }
 
     pub(super) fn store_user(&mut self, name: String, user: User, batch: &mut Batch) {
-        let record = authpb::User {
-            name: stored_name(&name),
-            password: user.hash.clone(),
-            roles: user.roles.clone(),
-            options: Some(authpb::UserAddOptions {
-                no_password: user.no_password,
-            }),
-        };
-        let record = non_utf8::unescaped_message(USER, record.encode_to_vec());
-        batch.put(schema::AUTH_USERS, stored_name(&name), record.into());
+        batch.put(schema::AUTH_USERS, stored_name(&name), encode_user(&name, &user).into());
         self.users.insert(name, Arc::new(user));
     }
 
@@ -93,11 +84,7 @@ impl Auth {
                 batch.delete(schema::AUTH_ROLES, stored_name(&name));
                 continue;
             };
-            let record = authpb::Role {
-                name: stored_name(&name),
-                key_permission: role.permissions.iter().map(Into::into).collect(),
-            };
-            batch.put(schema::AUTH_ROLES, stored_name(&name), record.encode_to_vec().into());
+            batch.put(schema::AUTH_ROLES, stored_name(&name), encode_role(&name, role).into());
         }
     }
 
@@ -129,6 +116,26 @@ pub(crate) fn stored_auth_revision(committed: &Committed) -> Result<u64, StateMa
 /// A name as stored in the database.
 pub(super) fn stored_name(name: &str) -> Bytes {
     Bytes::copy_from_slice(&non_utf8::unescape(name))
+}
+
+pub(super) fn encode_user(name: &str, user: &User) -> Vec<u8> {
+    let record = authpb::User {
+        name: stored_name(name),
+        password: user.hash.clone(),
+        roles: user.roles.clone(),
+        options: Some(authpb::UserAddOptions {
+            no_password: user.no_password,
+        }),
+    };
+    non_utf8::unescaped_message(USER, record.encode_to_vec())
+}
+
+pub(super) fn encode_role(name: &str, role: &Role) -> Vec<u8> {
+    let record = authpb::Role {
+        name: stored_name(name),
+        key_permission: role.permissions.iter().map(Into::into).collect(),
+    };
+    record.encode_to_vec()
 }
 
 /// Decodes a user record, whose role names may not be UTF-8. The result does not borrow from `record`.

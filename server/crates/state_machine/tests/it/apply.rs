@@ -735,6 +735,57 @@ fn changed_bit_in_a_user_a_lease_or_the_auth_flag_is_found() {
 }
 
 #[test]
+fn changed_or_missing_compaction_mark_is_found() {
+    for mark in ["scheduledCompactRev", "finishedCompactRev"] {
+        // The last revision is 5, and the compaction was at 3.
+        for changed in [None, Some(2), Some(4), Some(1 << 40)] {
+            let mut fixture = Fixture::new();
+            fixture.apply(set_version("3.5.0"));
+            for value in ["a", "b", "c", "d"] {
+                fixture.put("key", value);
+            }
+            fixture.apply(compaction(3));
+            fixture.commit_and_reopen();
+            state_machine::verify_stored_state(fixture.committed()).expect("intact");
+
+            let mut batch = Batch::new();
+            match changed {
+                None => batch.delete(schema::META, mark.into()),
+                Some(revision) => {
+                    let (key, length) = mvcc::RecordKey::live(mvcc::ChangePosition::first(Revision(revision))).encode();
+                    batch.put(schema::META, mark.into(), Bytes::copy_from_slice(&key[..length]));
+                }
+            }
+            let before = mvcc::CompactionMarks::read(fixture.committed()).expect("readable");
+            let committed = fixture.store.as_mut().expect("open").commit(batch).expect("committed");
+            let has_changed = mvcc::CompactionMarks::read(&committed).expect("readable") != before;
+            let is_found = state_machine::verify_stored_state(&committed).is_err();
+            assert_eq!(is_found, has_changed, "{mark} = {changed:?}");
+        }
+    }
+}
+
+#[test]
+fn users_of_one_database_replace_those_of_another() {
+    let mut newest = auth_enabled_fixture();
+    newest.commit_and_reopen();
+    let records = state_machine::Auth::load(newest.committed()).expect("valid").records();
+
+    let mut older = Fixture::new();
+    for name in ["root", "deleted"] {
+        older.apply(user_add(name, "older"));
+    }
+    older.commit_and_reopen();
+    let mut batch = Batch::new();
+    records.replace_in(older.committed(), &mut batch).expect("valid");
+    let committed = older.store.as_mut().expect("open").commit(batch).expect("committed");
+
+    let auth = state_machine::Auth::load(&committed).expect("valid");
+    assert!(auth.is_enabled() && auth.get_user("deleted").is_none());
+    assert_eq!(serde_json::json!(auth.records()), serde_json::json!(records));
+}
+
+#[test]
 fn changes_by_programs_without_the_checksum_are_accepted() {
     assert!(open_changed(checksummed_fixture("3.5.0"), without_lease(), SETTINGS).is_err());
 
