@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use crate::checks::has_data;
 use crate::command::{CommandError, Hint};
 use crate::config::Spec;
 use crate::existing_etcd::{EtcdServer, RunningEtcd, Supervisor};
+use crate::host::has_data;
 use crate::host::systemd;
 use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
 use crate::invocation::prepare::{WhenMissing, configuration};

@@ -19,11 +19,11 @@ use crate::client::{MemberAddress, MemberClient, MemberError, for_each_concurren
 use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ClientEntry, LeafRole, Spec, TlsMode};
-use crate::host::systemd;
 use crate::output::Output;
 use crate::paths::CLIENTS_DIR;
+use crate::pki::commands::common::start_backup;
 use crate::pki::commands::token::start_signing;
-use crate::pki::{Applications, CertDir, application_of, common_name};
+use crate::pki::{Applications, CaCopy, CertDir, application_of, common_name};
 use crate::progress::ProgressLine;
 
 pub(crate) const LOCKOUT: &str =
@@ -83,27 +83,16 @@ impl WantedClients {
             return Ok(());
         }
         self.applications.write(&dir)?;
+        CaCopy::update_or_warn(spec, output);
         start_signing(spec, output);
 
         // A new host only learns of earlier revocations, and a further signer finds the users changed.
         let has_revoked =
             !before.validities.is_empty() && !changes.is_empty() && before.revoked != self.applications.revoked;
-        if has_revoked && spec.backup.enabled && spec.backup.remote.is_some() {
-            start_backup(output);
+        if has_revoked {
+            start_backup(spec, "the revocation", output);
         }
         Ok(())
-    }
-}
-
-/// A backup takes the list of the revoked users to the bucket, where it outlives the hosts.
-fn start_backup(output: &Output) {
-    let started = systemd::control()
-        .args(["start", "--no-block", "holdfast-backup.service"])
-        .run();
-    if let Err(error) = started {
-        output.progress(&format!(
-            "Only the next backup takes the revocation to the bucket: {error}"
-        ));
     }
 }
 

@@ -14,13 +14,13 @@ use crate::client::access::AccessState;
 use crate::clock;
 use crate::command::guard::{self, Consent, Loss};
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::{AdvertisedUrl, ClientEntry, Cluster, Host, Spec, TlsMode};
+use crate::config::{ClientEntry, Cluster, Spec, TlsMode};
 use crate::host::file_error;
-use crate::host::network::addresses::{missing_address, primary_address};
+use crate::host::network::addresses::missing_address;
 use crate::output::{Output, StepStatus};
 use crate::paths::CLIENTS_DIR;
 use crate::pki::commands::token::start_signing;
-use crate::pki::{self, ApplicationDir, Applications, CertDir, CertificateSpec};
+use crate::pki::{self, ApplicationDir, Applications, CertDir, CertificateSpec, own_endpoints};
 
 pub(crate) const PHASE: &str = "clients";
 
@@ -53,7 +53,7 @@ fn wanted(spec: &Spec, state: &AccessState) -> Result<WantedClients, CommandErro
     Ok(WantedClients::new(
         &spec.clients,
         spec,
-        endpoints(spec),
+        own_endpoints(spec),
         state,
         &recorded,
     ))
@@ -192,24 +192,6 @@ fn lockout() -> CommandError {
         ))
 }
 
-/// Other hosts may be unable to resolve this host's name, so they get its address.
-pub(crate) fn endpoints(spec: &Spec) -> Vec<String> {
-    let is_local = |url: &&AdvertisedUrl| matches!(url, AdvertisedUrl::Fixed(url) if url.is_loopback());
-    let endpoint = spec
-        .listen
-        .advertise_client
-        .iter()
-        .min_by_key(is_local)
-        .map(|url| match url {
-            AdvertisedUrl::Fixed(url) => url.to_string(),
-            AdvertisedUrl::HostName { port, .. } => {
-                let host = primary_address().map_or_else(|| Host::Name(pki::host_name()), Host::Ip);
-                format!("https://{host}:{port}")
-            }
-        });
-    Vec::from_iter(endpoint)
-}
-
 /// The address that the applications were given, if the host has another one by now.
 pub(crate) fn lost_address(spec: &Spec) -> Result<Option<IpAddr>, CommandError> {
     if spec.clients.is_empty() || spec.tls.mode != TlsMode::ClusterCa {
@@ -218,7 +200,7 @@ pub(crate) fn lost_address(spec: &Spec) -> Result<Option<IpAddr>, CommandError> 
 
     // A configured endpoint may be that of a NAT gateway, which the host never has.
     let given = Applications::read(&CertDir::for_host(&spec.tls))?.endpoints;
-    let current = endpoints(spec);
+    let current = own_endpoints(spec);
     let mut outdated = given.iter().filter(|url| !current.contains(url));
     Ok(outdated.find_map(|url| missing_address(&url.parse().ok()?)))
 }
@@ -231,7 +213,7 @@ fn files<'a>(spec: &'a Spec, wanted: &'a WantedClients) -> Result<ApplicationFil
         clients: &spec.clients,
         revoked: &wanted.access.revoked,
         tls: &spec.tls,
-        endpoints: endpoints(spec),
+        endpoints: own_endpoints(spec),
         bundle: std::fs::read_to_string(&bundle).map_err(file_error("read", bundle.display()))?,
         ca: dir.authority()?.fingerprint(),
         is_clock_in_doubt: pki::read_clock(&dir, &spec.tls, clock::unix_seconds()).jump().is_some(),

@@ -155,6 +155,17 @@ fn current_record(
     Ok(record)
 }
 
+/// Makes the next incarnation a store of its own, also if no check has seen the original run. Otherwise it would pass for
+/// the original's successor.
+pub(crate) fn record_clone(spec: &Spec, state: &Path) -> Result<(), BackupError> {
+    let Some(record) = MachineRecord::read(state)? else {
+        return Ok(());
+    };
+    let mut record = record.on_this_machine(&Author::of_host(spec, state).name, UnixTime::now());
+    record.machine.clone_of = record.incarnation;
+    record.write(state)
+}
+
 /// A full disk must not stop the backups or the archive. The next check then starts from the earlier record.
 fn save(record: &MachineRecord, state: &Path, output: &Output) {
     if MachineRecord::read(state).is_ok_and(|saved| saved.as_ref() == Some(record)) {

@@ -162,6 +162,7 @@ pub(crate) fn drill(
         advertised: peer,
         token: NAME,
         bump: None,
+        users: None,
     };
     let made = tool
         .rebuild(&rebuild, deadline.remaining())

@@ -1,11 +1,11 @@
 //! Why a backup or a recovery failed.
 
-use crate::backup::encryption::EncryptionError;
 use crate::backup::store::StoreError;
 use crate::client::MemberError;
 use crate::command::{ErrorKind, Failure, Hint, shell_command};
 use crate::config::ByteSize;
 use crate::host::{HostError, ToolError};
+use crate::pki::encryption::EncryptionError;
 
 /// Stored records have these words, by which `is_lack_of_space` knows the cause.
 const LACK_OF_SPACE: &str = "not enough space";

@@ -1,5 +1,6 @@
 //! Backups in a bucket: `PREFIX/CLUSTER-INCARNATION/NAME/{snapshot.db, provision.toml, meta.json, SHA256SUMS}`; an
-//! encrypted snapshot is compressed first and named `snapshot.db.gz.age`, and its configuration `provision.toml.age`.
+//! encrypted snapshot is compressed first and named `snapshot.db.gz.age`, and its configuration `provision.toml.age`. Only
+//! an encrypted backup has the CA, in `ca-copy.json.age`.
 //!
 //! A backup counts only if it has a `SHA256SUMS`. An upload writes that file last, after all other files were read back
 //! and their hashes matched; a removal deletes that file first. The hosts of a cluster share one directory. A backup
@@ -26,7 +27,6 @@ use super::snapshot::{
     BackupMeta, CONFIG, DAMAGED, META, SNAPSHOT, SUMS, StoredSnapshot, VerifiedBackup, hash_file, new_file, sums_text,
     verify_snapshot,
 };
-use crate::backup::encryption::{self, EncryptionError};
 use crate::backup::store::{Object, Store, StoreError};
 use crate::client::{for_each_concurrently, map_concurrently};
 use crate::clock::{self, Deadline};
@@ -34,6 +34,7 @@ use crate::command::Failure;
 use crate::config::{ClusterId, KeySource, Remote, StoragePrefix};
 use crate::host::records::state::Sha256Hex;
 use crate::host::{ServerTool, file_error, read_secret, remove_if_present};
+use crate::pki::encryption::{self, EncryptionError};
 use crate::progress::ProgressLine;
 
 /// Size of the read buffer.
@@ -41,6 +42,7 @@ const READ_BYTES: usize = 1 << 20;
 /// The suffix of a compressed and encrypted snapshot. Earlier versions did not compress encrypted snapshots.
 const ENCRYPTED_SUFFIX: &str = ".gz.age";
 const ENCRYPTED_CONFIG: &str = "provision.toml.age";
+const ENCRYPTED_CA: &str = "ca-copy.json.age";
 /// The extension of a download that has not been decrypted yet.
 const ENCRYPTED_EXTENSION: &str = "sealed";
 
@@ -147,7 +149,7 @@ impl<'a> RemoteBackups<'a> {
         format!("{}{cluster}/{name}/{file}", self.remote.prefix)
     }
 
-    /// Uploads a backup from the directory `local`, and reads it back.
+    /// Uploads a backup from the directory `local`, with the ciphertext of the `ca`, and reads it back.
     ///
     /// # Errors
     /// When the stored copy differs or the upload fails. An incomplete copy does not count as a backup.
@@ -155,6 +157,7 @@ impl<'a> RemoteBackups<'a> {
         &self,
         local: &Path,
         meta: &BackupMeta,
+        ca: Option<Vec<u8>>,
         deadline: Deadline,
     ) -> Result<StoredSnapshot, BackupError> {
         let key = |file: &str| self.key(meta.storage_prefix(), &meta.name, file);
@@ -178,8 +181,9 @@ impl<'a> RemoteBackups<'a> {
             size,
             sha256,
             encrypted,
+            has_ca: ca.is_some(),
         };
-        // 2. Upload the metadata and the configuration.
+        // 2. Upload the metadata, the configuration and the CA.
         let (config_file, config) = self.stored_config(&local.join(CONFIG))?;
         let meta = BackupMeta {
             stored: Some(stored.clone()),
@@ -189,12 +193,14 @@ impl<'a> RemoteBackups<'a> {
         };
         let mut text = serde_json::to_vec_pretty(&meta).expect("strings and numbers serialize");
         text.push(b'\n');
-        let sums = sums_text(&[
+        let mut sums = sums_text(&[
             (&stored.file, &stored.sha256),
             (META, &Sha256Hex::of(&text)),
             (config_file, &meta.config_sha256),
         ]);
-        for (file, content) in [(config_file, config), (META, text)] {
+        sums.extend(ca.as_ref().map(|ca| sums_text(&[(ENCRYPTED_CA, &Sha256Hex::of(ca))])));
+        let ca = ca.map(|ca| (ENCRYPTED_CA, ca));
+        for (file, content) in ca.into_iter().chain([(config_file, config), (META, text)]) {
             self.store.put(&key(file), Bytes::from(content.clone()))?;
             if self.store.read_small(&key(file))? != content {
                 return Err(self.mismatch_error(&key(file)));
@@ -206,6 +212,12 @@ impl<'a> RemoteBackups<'a> {
         self.store.put(&key(SUMS), Bytes::from(sums))?;
         self.bar.clear();
         Ok(stored)
+    }
+
+    /// The ciphertext of the CA in `backup`.
+    pub(super) fn read_ca(&self, backup: &BackupMeta) -> Result<Vec<u8>, BackupError> {
+        let key = self.key(backup.storage_prefix(), &backup.name, ENCRYPTED_CA);
+        Ok(self.store.read_small(&key)?.to_vec())
     }
 
     /// The name and the content that the configuration at `path` has in the bucket.

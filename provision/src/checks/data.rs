@@ -7,8 +7,6 @@ use std::path::Path;
 use etcd_types::meta::{META_SIZE, find_meta, has_magic};
 use etcd_types::page::PAGE_SIZE_RANGE;
 
-use crate::config::Spec;
-
 /// The state of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum DataState {
@@ -81,12 +79,6 @@ fn read_head(path: &Path) -> std::io::Result<Vec<u8>> {
 fn meta_bytes(head: &[u8], offset: u64) -> Option<Vec<u8>> {
     let start = usize::try_from(offset).ok()?;
     head.get(start..start + META_SIZE).map(<[u8]>::to_vec)
-}
-
-/// Whether the host has a member's data, or may have it.
-pub(crate) fn has_data(spec: &Spec) -> bool {
-    let wal = spec.wal_dir.as_ref().map(|dir| dir.as_path());
-    data_state(spec.data_dir.as_path(), wal) != DataState::Empty
 }
 
 /// The conflict that the server has recorded, if the member has committed entries that its leader lacked.

@@ -26,7 +26,7 @@ mod updates;
 pub(crate) use crate::host::clock::sync::{ClockSync, clock_offset, clock_sync};
 #[cfg(test)]
 pub(crate) use baseline::baseline;
-pub(crate) use data::{DataState, data_state, database_size, divergence, has_data};
+pub(crate) use data::{DataState, data_state, database_size, divergence};
 pub(crate) use deployment::{CheckPreview, DeploymentChecks};
 pub(crate) use evaluate::{QUOTA_CHECKS, QuotaChange, evaluate};
 pub(crate) use finding::{Finding, FindingEvent, Verdict, describe_result};

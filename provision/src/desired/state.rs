@@ -12,6 +12,8 @@ use crate::paths::{self, SERVER_UNIT};
 pub(crate) struct DesiredState {
     /// The server's data directory.
     pub(crate) data_dir: String,
+    /// Whether a new store begins with authentication.
+    pub(crate) requires_users: bool,
     /// The directories, in the order of their creation.
     pub(crate) folders: Vec<DesiredDir>,
     pub(crate) files: Vec<DesiredFile>,
@@ -357,6 +359,7 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
     Ok(DesiredState {
         protections: crate::config::protection::active(spec),
         data_dir: spec.data_dir.to_string(),
+        requires_users: spec.requires_users(),
         folders: dirs,
         files,
         units,

@@ -66,6 +66,16 @@ impl DiskLoss {
         worst.unwrap_or_else(|| DiskLoss::unknown("no host reports data"))
     }
 
+    /// The sentence for `status`. It also names the CA's key if the loss of the `observed` hosts would cost that.
+    pub(crate) fn describe<'a>(&self, mut observed: impl Iterator<Item = &'a Observation>) -> String {
+        let at_risk = observed.find_map(|host| Some((host.extended.ca_to_keep.as_ref()?, host.voters.len())));
+        match at_risk {
+            None => self.to_string(),
+            Some((key, 0 | 1)) => format!("{self}; a lost host would cost the CA, so keep a copy of {key}"),
+            Some((key, _)) => format!("{self}; the loss of all hosts would cost the CA, so keep a copy of {key}"),
+        }
+    }
+
     fn rank(&self) -> u8 {
         match self {
             DiskLoss::Nothing => 0,

@@ -82,7 +82,7 @@ pub(crate) struct Access {
     pub(crate) has_plain_port: bool,
     /// The revocations that the host has recorded outside the store.
     pub(crate) revoked: crate::pki::RevokedUsers,
-    /// The address in the files of these applications, if the host no longer has it.
+    /// The address that these applications were given, if the host no longer has it.
     pub(crate) lost_address: Option<IpAddr>,
     /// Why the host itself cannot connect to its member at that address.
     pub(crate) endpoint_error: Option<String>,

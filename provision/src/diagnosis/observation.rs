@@ -398,6 +398,9 @@ pub(crate) struct Extended {
     pub(crate) archive: Option<Observed<String>>,
     /// What the loss of the data's disk would cost, if no other member had the data.
     pub(crate) loss_without_members: Option<DiskLoss>,
+    /// The file with the CA's key, unless the bucket is known to have that CA.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ca_to_keep: Option<String>,
     pub(crate) evidence: Option<Evidence>,
 }
 

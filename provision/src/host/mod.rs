@@ -21,6 +21,7 @@ pub(crate) mod systemd;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub(crate) use disk::data_content::{has_data, read_data_dir};
 pub(crate) use disk::data_disk::{
     DiskStep, attach_data_disk, can_format_data_disk, check_data_disk, disk_steps, grow_data_disk,
     is_data_disk_unmounted, pending_data_device,

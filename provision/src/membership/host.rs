@@ -7,7 +7,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::backup::commands as backup;
-use crate::checks::{DataState, data_state, has_data, preflight};
+use crate::checks::{DataState, data_state, preflight};
 use crate::client::contact::{contact, own_peer};
 use crate::client::{
     Alarm, ClusterLock, MemberAddress, MemberClient, MemberError, MemberStatus, MembershipClient,
@@ -19,6 +19,7 @@ use crate::command::{CommandError, ErrorKind, Hint, rerun, shell_command};
 use crate::config::{ClusterId, ClusterRecord, HttpUrl, MemberId, MemberName, RecordedMember, Stage, size_warning};
 use crate::exit_code::Exit;
 use crate::host::disk::data_origin;
+use crate::host::has_data;
 use crate::host::{Host, MemberDirs, UnitAction, attach_data_disk, disk_steps, set_aside};
 use crate::invocation::arguments::GlobalArguments;
 use crate::invocation::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
@@ -26,6 +27,7 @@ use crate::membership::results::{CancelledJoin, JoinedMember};
 use crate::membership::{DataDirContent, JoinEnvironment, JoinMode, JoinState, JoinStep, join_cluster, plan_steps};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::{self, SERVER_UNIT};
+use crate::pki::CaCopy;
 use crate::pki::commands::{sharing, token};
 use crate::setup::confirm::losses;
 use crate::setup::execute::record_cluster;
@@ -131,6 +133,7 @@ fn run_steps(environment: &mut HostJoinEnvironment<'_>, mode: JoinMode) -> Resul
     let spec = &environment.prepared.configuration.spec;
     token::start_signing(spec, output);
     sharing::become_signer(spec, sharing::NEW_MEMBER_WAIT, output);
+    CaCopy::update_or_warn(spec, output);
     let id = state.serving.unwrap_or_default();
     output.result(JoinedMember {
         changed: taken,

@@ -12,10 +12,13 @@ use serde::{Deserialize, Serialize};
 use super::authority::PrivateKey;
 use super::client::{Credential, exchange};
 use super::protocol::{GrantedCertificates, LeafCsr, Purpose, SigningRequest};
-use super::{LeafCertificate, PkiError, TrustedCas, cert_dir, verify_key_pair};
+use super::{
+    CertificateAuthority, CertificateSpec, ClockReading, LeafCertificate, PkiError, TrustedCas, cert_dir,
+    verify_key_pair,
+};
 use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, TlsFiles, parallel_map};
 use crate::command::{CommandError, Failure, Hint, shell_command};
-use crate::config::{API_SERVER_CLIENT, HttpUrl, LeafRole};
+use crate::config::{API_SERVER_CLIENT, HttpUrl, LeafRole, TimeSpan};
 use crate::host::records::state_file;
 use crate::host::{Ownership, file_error, ignore_in_git, parent_dir, replace_file};
 
@@ -183,6 +186,35 @@ impl ApplicationDir {
         write(&self.certificate_path(), &certificate)
     }
 
+    /// Gives the key a new certificate, on the host that has the CA. As with a signer, a certificate of another user or
+    /// another CA gets none, because its key may have leaked.
+    pub(super) fn renew_if_due(
+        &self,
+        authority: &CertificateAuthority,
+        user: &str,
+        validity: TimeSpan,
+        clock: ClockReading,
+    ) -> Result<(), PkiError> {
+        let leaf = self.leaf()?;
+        let issuer = TrustedCas::read(authority.pem()).map_err(PkiError::refused)?;
+        let is_of_issuer = leaf
+            .verify(LeafRole::Client, &issuer, leaf.clamp_to_validity(clock.now))
+            .is_ok();
+        if !self.is_due(&leaf, clock.latest()) || leaf.common_name != user || !is_of_issuer {
+            return Ok(());
+        }
+        let request = CertificateSpec {
+            role: LeafRole::Client,
+            common_name: leaf.common_name,
+            names: Vec::new(),
+            validity,
+        };
+        write(
+            &self.certificate_path(),
+            &authority.sign(&request, &self.key()?.pair, clock)?,
+        )
+    }
+
     /// Shows the certificate to the members. They would otherwise report the one of a long-lived connection.
     pub(super) fn connect_to_members(&self) {
         parallel_map(self.urls().collect::<Vec<_>>(), |url| {
@@ -196,17 +228,19 @@ impl ApplicationDir {
         self.settings.endpoints.iter().flat_map(|url| url.parse())
     }
 
+    fn key(&self) -> Result<PrivateKey, PkiError> {
+        PrivateKey::read(read(&self.key_path())?)
+            .ok_or_else(|| PkiError::file(self.key_path(), "its type of key is not supported"))
+    }
+
     fn csr(&self) -> Result<LeafCsr, PkiError> {
-        let unusable = |why: String| PkiError::file(self.key_path(), why);
-        let key = PrivateKey::read(read(&self.key_path())?)
-            .ok_or_else(|| unusable("its type of key is not supported".to_owned()))?;
         let request = CertificateParams::default()
-            .serialize_request(&key.pair)
+            .serialize_request(&self.key()?.pair)
             .and_then(|it| it.pem());
         Ok(LeafCsr {
             role: LeafRole::Client,
             names: Vec::new(),
-            request: request.map_err(|error| unusable(error.to_string()))?,
+            request: request.map_err(|error| PkiError::file(self.key_path(), error))?,
         })
     }
 

@@ -26,7 +26,7 @@ pub(crate) struct Applications {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ApplicationsRecord {
     #[serde(flatten)]
-    list: Applications,
+    pub(super) list: Applications,
     /// Of two members' lists, the one with the higher number is newer. Absent before 0.6.0.
     #[serde(default)]
     serial: u64,
@@ -53,7 +53,7 @@ impl ApplicationsRecord {
         Ok(state_file::read(&dir.authority_path(APPLICATIONS_FILE))?.unwrap_or_default())
     }
 
-    fn write(&self, dir: &CertDir) -> Result<(), PkiError> {
+    pub(super) fn write(&self, dir: &CertDir) -> Result<(), PkiError> {
         dir.create(true)?;
         let json = serde_json::to_vec_pretty(self).expect("it can be serialized");
         dir.write_secret(APPLICATIONS_FILE, &json)

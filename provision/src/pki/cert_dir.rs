@@ -240,6 +240,14 @@ impl CertDir {
         self.authority().is_ok()
     }
 
+    /// As after the wrong copy was put back. Files that cannot be read have their own findings.
+    pub(super) fn has_key_of_other_ca(&self) -> bool {
+        match (self.authority(), self.trust()) {
+            (Ok(authority), Ok(Some(trusted))) => !trusted.fingerprints().contains(&authority.fingerprint()),
+            _ => false,
+        }
+    }
+
     /// The CA that issues certificates now.
     ///
     /// # Errors

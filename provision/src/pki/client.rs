@@ -248,7 +248,8 @@ pub(super) fn retire_old_keys(dir: &CertDir, signer: &SignerRecord) -> Result<()
 /// Whether the signing host would renew this host's certificates now; `None` if this host needs no other.
 pub(crate) fn check_signer(spec: &Spec) -> Option<Result<(), PkiError>> {
     let dir = CertDir::for_host(&spec.tls);
-    if spec.tls.mode != TlsMode::ClusterCa || dir.has_authority() {
+    let has_copy = || matches!(super::CaCopy::to_take(&dir, spec), Ok(Some(_)));
+    if spec.tls.mode != TlsMode::ClusterCa || dir.has_authority() || has_copy() {
         return None;
     }
     Some(SignerRecord::read(&dir).and_then(|signer| {

@@ -6,10 +6,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::client::can_renew;
-use super::{CaCopy, CertDir};
+use super::{APPLICATIONS_FILE, CaCopy, CertDir};
 use crate::command::guard::{Consent, Loss};
 use crate::config::{Cluster, Spec, TlsMode};
 use crate::desired::PKI_UNIT;
+use crate::host::has_data;
 use crate::paths;
 
 /// The newest CA that the cluster had at the time of a backup.
@@ -42,19 +43,18 @@ impl LostCa {
         if spec.tls.mode != TlsMode::ClusterCa || spec.cluster != Cluster::Single {
             return None;
         }
-        if can_renew(&dir) && !has_key_of_other_ca(&dir) {
+        if can_renew(&dir) && !dir.has_key_of_other_ca() {
             return None;
         }
 
         let has_bundle = dir.bundle_path().exists();
-        if !has_bundle && CaCopy::exists(spec) {
+        if (!has_bundle && CaCopy::exists(spec)) || matches!(CaCopy::to_take(&dir, spec), Ok(Some(_))) {
             return None;
         }
 
         // A host that only now turns TLS on has neither the signer's unit nor such a backup. An image has no data.
-        let has_data = spec.data_dir.as_path().join("member").exists();
         let has_had_ca = || Path::new(paths::UNIT_DIR).join(PKI_UNIT).exists() || read_recorded(spec).is_some();
-        (has_bundle || (has_data && has_had_ca())).then(|| LostCa {
+        (has_bundle || (has_data(spec) && has_had_ca())).then(|| LostCa {
             cluster: spec.token.to_string(),
             dir: spec.tls.dir.to_string(),
             key: dir.authority_path("ca.key").display().to_string(),
@@ -63,12 +63,12 @@ impl LostCa {
     }
 }
 
-/// As after the wrong copy was put back. Files that cannot be read have their own findings.
-fn has_key_of_other_ca(dir: &CertDir) -> bool {
-    match (dir.authority(), dir.trust()) {
-        (Ok(authority), Ok(Some(trusted))) => !trusted.fingerprints().contains(&authority.fingerprint()),
-        _ => false,
-    }
+/// Whether this host has a CA that a store has used, and not one that it has created for its first store. That one has its
+/// certificate beside the key, unlike a key that was put back, and neither a list of applications nor a copy.
+pub(crate) fn has_served_ca(spec: &Spec) -> bool {
+    let dir = CertDir::for_host(&spec.tls);
+    let is_unused = dir.authority_path("ca.crt").exists() && !dir.authority_path(APPLICATIONS_FILE).exists();
+    (dir.has_authority() && !is_unused) || spec.data_dir.as_path().join(paths::CA_COPY_NAME).exists()
 }
 
 /// What a single host loses if it creates a CA in place of its former one.
@@ -86,5 +86,14 @@ pub(crate) fn new_ca_loss(spec: &Spec) -> Loss {
 /// The loss, if issuing this host's missing certificates would replace its CA.
 pub(crate) fn replacement_of_ca(spec: &Spec, read_recorded: ReadRecordedCa) -> Option<Loss> {
     let creates_ca = LostCa::find(spec, read_recorded).is_some_and(|lost| !lost.has_bundle);
-    creates_ca.then(|| new_ca_loss(spec))
+    let mut loss = creates_ca.then(|| new_ca_loss(spec))?;
+    if spec
+        .backup
+        .remote
+        .as_ref()
+        .is_some_and(|remote| !remote.encrypt_to.is_empty())
+    {
+        loss.text += ", or stop the server and run provision recover, which takes it from the bucket";
+    }
+    Some(loss)
 }

@@ -14,6 +14,8 @@ pub(crate) struct MissingCertificates {
     pub(crate) host: String,
     /// Whether a CA must be created, because this host does not know a CA yet.
     pub(crate) creates_ca: bool,
+    /// Whether the host has lost the CA's key, and its data directory has it.
+    pub(crate) takes_key: bool,
     pub(crate) roles: Vec<LeafRole>,
     /// The paths whose group or mode keeps the service out.
     pub(crate) inaccessible: Vec<PathBuf>,
@@ -42,13 +44,15 @@ pub(crate) fn missing_certificates(spec: &Spec, dir: &CertDir, host: &str, now: 
     };
     let roles: Vec<LeafRole> = spec.tls.roles().iter().filter(is_due).copied().collect();
     let inaccessible = dir.inaccessible();
-    if roles.is_empty() && inaccessible.is_empty() {
+    let takes_key = trust.is_some() && matches!(CaCopy::to_take(dir, spec), Ok(Some(_)));
+    if roles.is_empty() && inaccessible.is_empty() && !takes_key {
         return None;
     }
     Some(MissingCertificates {
         spec: Box::new(spec.clone()),
         host: host.to_owned(),
         creates_ca: trust.is_none() && !dir.has_authority() && !CaCopy::exists(spec),
+        takes_key,
         roles,
         inaccessible,
     })

@@ -19,6 +19,7 @@ mod clock_record;
 #[cfg(test)]
 mod cluster_tests;
 pub(crate) mod commands;
+pub(crate) mod encryption;
 pub(crate) mod expiry;
 mod hosts;
 mod inventory;
@@ -27,14 +28,17 @@ mod leaf;
 mod lost_ca;
 mod missing;
 pub(crate) mod names;
+mod own_applications;
 mod probe;
 mod protocol;
 mod rate_limit;
 mod renewal;
 pub(crate) mod results;
+mod retirement;
 mod revoked_users;
 mod rotation;
 mod schedule;
+mod sealed_ca;
 mod seed;
 #[cfg(test)]
 mod seed_tests;
@@ -58,17 +62,20 @@ pub(crate) use client::{JoinTarget, can_renew, check_signer, join, signer_addres
 pub(crate) use clock_record::{confirm_clock, read_clock, recorded_clock_jump};
 pub(crate) use inventory::{PkiInventory, newest_ca, trusted_cas};
 pub(crate) use leaf::{LeafCertificate, TrustedCas, verify_key_pair};
-pub(crate) use lost_ca::{LostCa, ReadRecordedCa, RecordedCa, new_ca_loss, replacement_of_ca};
+pub(crate) use lost_ca::{LostCa, ReadRecordedCa, RecordedCa, has_served_ca, new_ca_loss, replacement_of_ca};
 pub(crate) use missing::{MissingCertificates, missing_certificates};
 pub(crate) use names::{common_name, host_name, names};
+pub(crate) use own_applications::own_endpoints;
 pub(crate) use protocol::SIGNER_PORT;
 pub(crate) use renewal::{
     IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, ensure_ca, install_certificate, issue_missing,
-    renew, renew_all, renewal_reason,
+    renew, renew_all, renewal_reason, replace_ca,
 };
+pub(crate) use retirement::delete_keys;
 pub(crate) use revoked_users::{RevokedUsers, application_of};
 pub(crate) use rotation::{Rotation, RotationPhase, RotationProgress, advance_rotation, start_key_rotation};
 pub(crate) use schedule::{due_at, due_on_host, is_overdue};
+pub(crate) use sealed_ca::SealedCa;
 pub(crate) use seed::{SeedJoin, confirm_join, create_seeded_ca, waiting_hosts};
 pub(crate) use serve::{Admission, ConnectionOutcome, admission, serve};
 pub(crate) use shared_authority::{AuthorityChange, CaStage, SharedAuthority, signing_files};

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
+use std::path::PathBuf;
 
 use super::CertificateError;
 use super::authority::PrivateKey;
@@ -10,11 +11,13 @@ use super::clock_record;
 use super::protocol::GrantedCertificates;
 use super::status::{ProblemKind, has_former_host_name, judge};
 use super::{
-    CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, TrustedCas, common_name, names,
+    CaCopy, CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, TrustedCas, common_name, names,
 };
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Cluster, HttpUrl, LeafRole, Spec, Tls, is_certificate_name};
+use crate::desired::DirKind;
 use crate::host::clock::doubt::{ClockReading, TIME_ZONE_ERROR};
+use crate::host::files::set_aside::{aside_path, move_entries};
 use crate::host::network::addresses::network_addresses;
 
 /// Why a certificate is created.
@@ -132,8 +135,9 @@ pub(crate) fn renewal_reason(
     (dir.has_authority() && leaf.not_after > end_max).then_some(RenewalReason::EndsTooLate)
 }
 
-/// Creates the cluster's CA, unless this host already knows one, or its data disk has one.
+/// Creates the cluster's CA, unless this host already knows one, or its data has one.
 pub(crate) fn ensure_ca(dir: &CertDir, spec: &Spec, now: u64) -> Result<(), PkiError> {
+    CaCopy::take(dir, spec)?;
     dir.create(false)?;
     if dir.trust()?.is_some() {
         return Ok(());
@@ -141,8 +145,6 @@ pub(crate) fn ensure_ca(dir: &CertDir, spec: &Spec, now: u64) -> Result<(), PkiE
     if dir.has_authority() {
         // The CA was copied to this host or created by an interrupted run, so only the bundle is missing.
         dir.write_bundle(dir.authority()?.pem())
-    } else if let Some(copy) = super::CaCopy::read(spec)? {
-        copy.install(dir)
     } else {
         init(dir, spec.token.as_str(), now).map(drop)
     }
@@ -160,6 +162,7 @@ pub(crate) fn issue_missing(
     host: &str,
     now: u64,
 ) -> Result<Vec<IssuedCertificate>, PkiError> {
+    CaCopy::take(dir, spec)?;
     if dir.trust()?.is_none() {
         // A host of a multi-member cluster must not create a CA automatically: each host would create its own, and the
         // members would not trust each other.
@@ -214,6 +217,22 @@ pub(crate) fn renew_all(
     issue_certificates(dir, spec, host, now, keys, |why| why.or(Some(RenewalReason::Requested)))
 }
 
+/// Gives this host a new CA, and no certificates yet. Returns the directory that keeps its former keys.
+pub(crate) fn replace_ca(dir: &CertDir, spec: &Spec, now: u64) -> Result<Option<PathBuf>, PkiError> {
+    // The copies of a key that the host has are not the last ones.
+    if dir.has_usable_authority() {
+        CaCopy::remove_all(spec)?;
+    }
+    CaCopy::set_aside(spec)?;
+    let kept = move_entries(
+        &DirKind::Certificates.content(dir.path())?.own,
+        aside_path(dir.path(), now),
+    )?;
+    dir.create(false)?;
+    init(dir, spec.token.as_str(), now)?;
+    Ok(kept)
+}
+
 /// Creates a CA, and writes its certificate to the bundle of trusted CAs.
 pub(crate) fn init(dir: &CertDir, cluster: &str, now: u64) -> Result<CertificateAuthority, PkiError> {
     let authority = CertificateAuthority::generate(cluster, now)?;
@@ -249,6 +268,7 @@ fn issue_certificates(
     keys: KeyPolicy,
     select: impl Fn(Option<RenewalReason>) -> Option<RenewalReason>,
 ) -> Result<Vec<IssuedCertificate>, PkiError> {
+    CaCopy::take(dir, spec)?;
     if dir.has_authority() && !dir.bundle_path().exists() {
         ensure_ca(dir, spec, now)?;
     }

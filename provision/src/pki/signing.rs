@@ -237,8 +237,15 @@ impl<'a> Signing<'a> {
             .iter()
             .map(|csr| authority.sign(&certificate, &csr.public_key, self.clock()))
             .collect::<Result<_, _>>()?;
+
+        // On a clone, the record has the address of the original.
+        let is_alone = self.spec.cluster == Cluster::Single && !self.spec.clients.is_empty();
         Ok(GrantedCertificates {
-            endpoints,
+            endpoints: if is_alone {
+                super::own_endpoints(self.spec)
+            } else {
+                endpoints
+            },
             ..self.grant(&authority, leaves)?
         })
     }

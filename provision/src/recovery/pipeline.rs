@@ -52,6 +52,9 @@ pub(super) trait Target {
     /// Adds the steps, losses and refusals that depend on how the hosts are set up.
     fn complete_plan(&mut self, plan: &mut Plan, decision: &Decision) -> Result<(), CommandError>;
 
+    /// Finds the newest users for the rebuild that follows. The members have stopped.
+    fn read_users(&mut self, decision: &Decision) -> Result<(), CommandError>;
+
     fn execute(&mut self, step: &Step, decision: &Decision) -> Result<(), CommandError>;
 
     /// Starts a member that the run has stopped, and whose data is unchanged.
@@ -89,15 +92,7 @@ pub(super) fn run(target: &mut dyn Target, request: &Request, output: &Output) -
             return end_before_setup(&setup, &situation, &request, output);
         }
         setup.show_notes(request.goal, output);
-        let needs_answer = guard::require_flags(&setup.losses, &request.consents).is_err();
         guard::require_consent(&setup.losses, &mut request.consents, target.cluster_name(), output)?;
-
-        // A reinstalled single host has no data and no other members, so a second question would add nothing.
-        if needs_answer && matches!(&situation.members[..], [only] if only.condition == Condition::Empty) {
-            request
-                .confirmation
-                .get_or_insert_with(|| target.cluster_name().to_owned());
-        }
         target.set_up()?;
         (situation, reading) = observe(target, &request)?;
     }
@@ -155,6 +150,10 @@ pub(super) fn run(target: &mut dyn Target, request: &Request, output: &Output) -
     // 5. Execute.
     for step in &plan.steps {
         commands::note_data_change()?;
+        if step.action == Action::Rebuild && request.keeps_users() {
+            let users = target.read_users(&decision);
+            users.map_err(|error| undo_stop(target, &plan, &situation, error))?;
+        }
         match target.execute(step, &decision) {
             Err(error) if step.action == Action::SaveMember => return Err(undo_stop(target, &plan, &situation, error)),
             executed => executed?,
@@ -175,7 +174,7 @@ pub(super) fn run(target: &mut dyn Target, request: &Request, output: &Output) -
     Ok(exit)
 }
 
-/// Starts the members that were running, so that a refusal to give their keys up causes no outage.
+/// Starts the members that were running, so that a refusal to give their keys or users up causes no outage.
 fn undo_stop(target: &dyn Target, plan: &Plan, situation: &Situation, mut error: CommandError) -> CommandError {
     let stops = plan.steps.iter().filter(|step| step.action == Action::Stop);
     for host in stops.flat_map(|step| &step.hosts) {

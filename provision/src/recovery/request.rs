@@ -3,7 +3,7 @@
 use crate::command::guard::Consent;
 use crate::config::StoragePrefix;
 
-/// The target of `--allow discard:` with which restored data may serve although its users could not be updated.
+/// The target of `--allow discard:` with which restored data serves with the users of the backup.
 pub(super) const REVOCATIONS: &str = "revocations";
 /// The target of `--allow discard:` with which a history is given up although its keys could not be saved.
 pub(super) const UNSAVED_KEYS: &str = "unsaved-keys";
@@ -43,6 +43,11 @@ impl Goal {
 }
 
 impl Request {
+    /// Whether the chosen data may be older than other data, and is to get the users of that.
+    pub(super) fn keeps_users(&self) -> bool {
+        (self.goal.is_restore() || self.from_cluster.is_some()) && !self.discards(REVOCATIONS)
+    }
+
     pub(super) fn discards(&self, source: &str) -> bool {
         self.consents.contains(&Consent::Discard(source.to_owned()))
     }

@@ -243,7 +243,21 @@ pub(crate) fn plan_all(prepared: &PreparedTarget, member: &MemberFacts, request:
 /// These cannot use [`converge`]. They already hold the host's lock, have had their own plan confirmed, and decide
 /// themselves whether the member may start without data.
 pub(crate) fn apply_files(prepared: &mut PreparedTarget, goal: Goal, output: &Output) -> Result<(), CommandError> {
-    let mut plan = plan_files(prepared, goal, false);
+    let plan = plan_files(prepared, goal, false);
+    execute_files(prepared, plan, output)
+}
+
+/// Like [`apply_files`], for a recovery that does not know yet which CA belongs to its data.
+pub(crate) fn apply_files_without_certificates(
+    prepared: &mut PreparedTarget,
+    output: &Output,
+) -> Result<(), CommandError> {
+    let mut plan = plan_files(prepared, Goal::Configured, false);
+    plan.steps.retain(|step| !matches!(step, Step::MakeCertificates(_)));
+    execute_files(prepared, plan, output)
+}
+
+fn execute_files(prepared: &mut PreparedTarget, mut plan: Plan, output: &Output) -> Result<(), CommandError> {
     if prepared.configuration.version == ConfigVersion::Applied {
         plan.keep_manual_edits();
     }

@@ -21,7 +21,9 @@ pub(crate) mod results;
 pub(crate) mod summary;
 pub(crate) mod warning;
 
-pub(crate) use converge::{Converged, Outcome, apply_files, converge, plan_all, plan_files};
+pub(crate) use converge::{
+    Converged, Outcome, apply_files, apply_files_without_certificates, converge, plan_all, plan_files,
+};
 pub(crate) use request::{Activation, Checks, Request};
 
 provision_base::command_results! {

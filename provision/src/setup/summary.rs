@@ -28,7 +28,7 @@ pub(crate) fn client_urls(spec: &config::Spec) -> Option<String> {
     // The member advertises the host's name, which may resolve only here. The applications' files have its address.
     let has_application_files = spec.tls.mode == config::TlsMode::ClusterCa && !spec.clients.is_empty();
     Some(if has_application_files {
-        single_host::endpoints(spec).join(", ")
+        crate::pki::own_endpoints(spec).join(", ")
     } else {
         advertised
     })

@@ -167,9 +167,24 @@ fn check_restore(release: &Release, (frozen, name): (&str, &str), moment: &str) 
 
     let reports = release.reports(frozen, moment);
     let at = format!("--at={}", reports[0][0]);
-    let target = if moment == "backup" { newest } else { &at };
-    run(&host, "restore", &data, &[target, "--confirm", &token]).expect(0);
-    assert_reports(&serve(&data, name, port), &reports, &["header"]);
+    let (target, moment_of_users) = match moment {
+        "backup" => (vec![newest.as_str(), "--allow=discard:revocations"], moment),
+        _ => (vec![at.as_str()], "latest"),
+    };
+    run(&host, "restore", &data, &[&target[..], &["--confirm", &token]].concat()).expect(0);
+
+    // Without that flag, a restore keeps the newest users.
+    let is_about_users = |report: &[&str; 3]| report[1].starts_with("user ") || report[1].starts_with("role ");
+    let keys = reports.into_iter().filter(|report| !is_about_users(report));
+    let users = release
+        .reports(frozen, moment_of_users)
+        .into_iter()
+        .filter(is_about_users);
+    assert_reports(
+        &serve(&data, name, port),
+        &Vec::from_iter(keys.chain(users)),
+        &["header"],
+    );
 }
 
 #[test]

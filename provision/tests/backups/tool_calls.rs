@@ -8,7 +8,7 @@ use holdfast_tests::tools::holdfast;
 use crate::host::{Host, run_command};
 use crate::member::single_member;
 
-/// Runs `provision`, and returns the calls of the server's tools, except those that read only a few pages.
+/// Runs `provision`, and returns the calls of the server's tools, except those that read no values.
 fn calls(host: &Host, arguments: &[&str]) -> Vec<String> {
     let (server, log) = (host.path("server"), host.path("calls"));
     let script = format!(
@@ -32,12 +32,16 @@ fn calls(host: &Host, arguments: &[&str]) -> Vec<String> {
     let is_name = |word: &&str| word.bytes().all(|byte| byte.is_ascii_lowercase());
     let describe = |line: &str| {
         let name = line.split(' ').take_while(is_name);
-        let flag = line.split(' ').filter(|word| *word == "--position-only");
+        let flag = line
+            .split(' ')
+            .filter(|word| ["--position-only", "--users"].contains(word));
         Vec::from_iter(name.chain(flag)).join(" ")
     };
     let lines = std::fs::read_to_string(log).expect("the log");
     let calls = lines.lines().map(describe);
-    calls.filter(|call| !["", "inspect"].contains(&call.as_str())).collect()
+    calls
+        .filter(|call| !["", "inspect"].contains(&call.as_str()) && !call.contains("--users"))
+        .collect()
 }
 
 fn restore(host: &Host, data: &Path, more: &[&str]) -> Vec<String> {

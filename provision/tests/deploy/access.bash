@@ -69,6 +69,13 @@ deleted_configuration_is_restored_with_its_ca() {
         on "$node" rm -r /etc/holdfast
     done
     mv "$HOME_DIR/cluster.secrets/ca.key" "$HOME_DIR/ca.key"
+    operate 0 "" "provision deploy cluster.toml"
+    cmp "$HOME_DIR"/{.,cluster.secrets}/ca.key || fail "the CA has not come back from the data"
+
+    for node in "${NODES[@]}"; do
+        on "$node" rm -r /etc/holdfast /var/lib/holdfast/ca-copy.json
+    done
+    rm "$HOME_DIR/cluster.secrets/ca.key"
     operate 8 "--allow new-ca:" "provision deploy cluster.toml"
     mv "$HOME_DIR/ca.key" "$HOME_DIR/cluster.secrets/ca.key"
     operate 0 "install the CA from cluster.secrets/ca.key" "provision deploy cluster.toml"

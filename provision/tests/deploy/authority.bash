@@ -10,6 +10,7 @@ chain authority \
     "advice_leads_to_a_new_ca_if_the_key_is_gone signer_that_missed_a_revocation_refuses"
 
 AUTHORITY=/etc/holdfast/pki/authority
+COPY=/var/lib/holdfast/ca-copy.json
 ROTATE="provision pki rotate-ca --cluster cluster.toml"
 
 # expect_only_key FILE NODE...: each host has this key of a CA and no other, and signs.
@@ -58,7 +59,7 @@ first_host_is_lost_and_the_operator_has_kept_nothing() {
 renewal_brings_back_a_missing_key() {
     local node
     for node in db-3 db-4; do
-        on "$node" sh -c "systemctl stop holdfast-pki && rm $AUTHORITY/ca.key"
+        on "$node" sh -c "systemctl stop holdfast-pki && rm $AUTHORITY/ca.key $COPY"
     done
     for node in db-3 db-4; do
         expect 0 "" "$node" systemctl start holdfast-cert-renew
@@ -70,7 +71,7 @@ damaged_keys_count_as_missing_and_are_replaced() {
     local node
     for node in db-3 db-4; do
         on "$node" systemctl stop holdfast-cert-renew.timer
-        on "$node" truncate --size=100 "$AUTHORITY/ca.key"
+        on "$node" truncate --size=100 "$AUTHORITY/ca.key" "$COPY"
     done
     operate 6 "a member lacks the CA's key" "provision status --cluster cluster.toml"
     operate 0 "" "provision deploy cluster.toml"
@@ -103,8 +104,8 @@ signer_that_missed_a_revocation_refuses() {
 
 advice_leads_to_a_new_ca_if_the_key_is_gone() {
     # Without their timers, the two hosts do not get the key back.
-    on db-4 sh -c "systemctl stop holdfast-cert-renew.timer && rm $AUTHORITY/ca.key"
-    on db-5 sh -c "systemctl stop holdfast-cert-renew.timer && rm $AUTHORITY/ca.key"
+    on db-4 sh -c "systemctl stop holdfast-cert-renew.timer && rm $AUTHORITY/ca.key $COPY"
+    on db-5 sh -c "systemctl stop holdfast-cert-renew.timer && rm $AUTHORITY/ca.key $COPY"
     operate 6 "the loss of a minority of the hosts would take the CA" "provision status --cluster cluster.toml"
 
     lose_host db-3 db-1

@@ -72,7 +72,7 @@ rebuilt_host_gets_the_secrets_of_the_bucket_from_another() {
 lost_ca_is_replaced_while_the_cluster_serves() {
     local rotate="provision pki rotate-ca --cluster cluster.toml"
     rm "$HOME_DIR/cluster.secrets/ca.key"
-    rm "$WORK"/db-?/etc/holdfast/pki/authority/ca.key
+    rm "$WORK"/db-?/{etc/holdfast/pki/authority/ca.key,var/lib/holdfast/ca-copy.json}
     reinstall db-1
     operate 8 "$rotate" "provision deploy cluster.toml"
     operate 0 "" "systemd-run --quiet --unit=web bash -c '. /srv/web/client.env; etcdctl watch --rev=2 --prefix /web/ >/root/seen'"
@@ -148,7 +148,9 @@ revocation_outlives_all_hosts_and_an_earlier_backup() {
     check_out colleague
     sed -i '/^\[\[clients\]\]$/,$d' "$HOME_DIR/colleague/cluster.toml"
     operate 0 "delete the user web" "cd colleague && provision deploy cluster.toml --allow revoke:web"
-    wait_for meta.json operator grep --recursive --files-with-matches '"web"' --include=meta.json /srv/s3
+    # The revocation starts a backup, whose meta.json is uploaded last.
+    wait_for uploaded operator sh -c 'for snapshot in $(grep -rl provision-revoked:web --include=snapshot.db /srv/s3); do
+        [ ! -e "${snapshot%/*}/meta.json" ] || echo uploaded; done'
     reinstall "${NODES[@]}"
 
     # The job has the vault's key, and a file that lists the application again.

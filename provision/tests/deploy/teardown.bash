@@ -60,7 +60,7 @@ teardown_with_a_host_down_saves_every_write() {
 
     operate 0 "made a last backup" "$teardown"
     last_backup_has_all_writes
-    expect 0 "" db-2 test ! -e /etc/holdfast/pki/authority/ca.key
+    expect 0 "" db-2 test ! -e /etc/holdfast/pki/authority/ca.key -a ! -e /var/lib/holdfast/ca-copy.json
     operate 0 "is healthy" "provision deploy cluster.toml"
     said "db-3: start the member"
     wait_for "is valid until" db-2 provision pki renew --all

@@ -481,6 +481,7 @@ clone_becomes_a_store_of_its_own() {
     COMMAND_SECONDS=$ADVICE_SECONDS expect 0 "" "$1" provision recover --force-new-cluster --confirm "$CLUSTER_NAME"
     expect 0 /test/0 "$1" holdfast get /test/0
     wait_for 'any second from' "$1" provision status
+    ! cmp --silent "$WORK"/{db-3,"$1"}"$PKI/ca.crt" || fail "the clone has kept the CA of its original"
 }
 
 lose_data_and_recover() {

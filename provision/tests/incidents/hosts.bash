@@ -94,6 +94,7 @@ install_single_host() {
     reinstall db-3
     install_package db-3
     install -D -m 0600 "$HOME_DIR/s3.keys" "$WORK/db-3/etc/credstore/s3"
+    [ ! -e "$HOME_DIR/backup.key" ] || install -m 0600 "$HOME_DIR/backup.key" "$WORK/db-3/etc/credstore/backup-key"
     single_host_settings >"$WORK/db-3/etc/holdfast/provision.toml"
 }
 
@@ -110,6 +111,7 @@ deploy_cluster() {
         common_settings
         printf '[deploy]\npackages = ["%s"]\n' "$(basename "$HOME_DIR"/holdfast_*.deb)"
         [ "${BUCKET:-yes}" = no ] || echo 'backup_credentials = "s3.keys"'
+        [ "${BUCKET:-yes}" = no ] || [ ! -e "$HOME_DIR/backup.key" ] || echo 'backup_identity = "backup.key"'
         for node in "${NODES[@]}"; do
             printf '[[hosts]]\nname = "%s"\naddress = "%s"\nssh = "admin@%s"\n' "$node" "$(address "$node")" "$(address "$node")"
         done

@@ -41,7 +41,9 @@ pub const SERVER_BINARY: &str = "/usr/bin/holdfast";
 pub const DATA_DIR: &str = "/var/lib/holdfast";
 /// The file in the data directory that lets the server create a store, once.
 pub const STORE_REQUEST_NAME: &str = "create-store";
-/// The file in a single host's data directory with the copy of its CA, if that directory is a data disk.
+/// The file beside it that has the server enable authentication before it serves.
+pub const AUTH_REQUEST_NAME: &str = "enable-auth";
+/// The file in the data directory with the copy of the CA.
 pub const CA_COPY_NAME: &str = "ca-copy.json";
 /// Files for the monitoring: rules and a dashboard.
 pub const SHARE_DIR: &str = "/usr/share/holdfast";

@@ -10,13 +10,13 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 use crate::backup::{before_upgrade, commands as backup};
-use crate::checks::has_data;
 use crate::client::{MemberAddress, MemberClient};
 use crate::command::{CommandError, shell_command};
 use crate::config::Spec;
 use crate::existing_etcd::EtcdServer;
 use crate::exit_code::Exit;
 use crate::host::facts::recorded_state;
+use crate::host::has_data;
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
 use crate::host::{
     HostError, PreviousServer, RealHost, ServerBinary, ServerTool, remove_binaries_except, remove_if_present, systemd,

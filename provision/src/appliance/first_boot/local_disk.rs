@@ -1,8 +1,8 @@
 //! Makes a local disk of a cloud instance the data disk: `node.use_local_disk`.
 
 use crate::config::{Cluster, Spec};
-use crate::host::HostError;
 use crate::host::disk::instance_disk;
+use crate::host::{HostError, has_data};
 use crate::output::Output;
 use crate::setup::first_boot_state::write;
 
@@ -10,8 +10,7 @@ use crate::setup::first_boot_state::write;
 pub(super) fn choose(spec: &Spec, output: &Output) -> Result<bool, HostError> {
     // A stop of the instance erases the disk, and with it the only copy of a single member's data.
     let prefers_network = spec.cluster == Cluster::Single && spec.accepts_network_storage;
-    let has_data = spec.data_dir.as_path().join("member").exists();
-    if !spec.uses_local_disk || spec.data_disk.is_some() || prefers_network || has_data {
+    if !spec.uses_local_disk || spec.data_disk.is_some() || prefers_network || has_data(spec) {
         return Ok(false);
     }
 

@@ -250,7 +250,7 @@ fn start_as_baked(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     prepared.host.reload_manager()?;
 
     if !store::exists(&prepared) {
-        request_store(&mut prepared.host, &prepared.desired.data_dir)?;
+        request_store(&mut prepared.host, &prepared.desired.data_dir, spec.requires_users())?;
     }
     let certificates = CertDir::for_host(&spec.tls);
     if let Some(missing) = pki::missing_certificates(&spec, &certificates, &pki::host_name(), clock::unix_seconds()) {
@@ -266,7 +266,7 @@ fn start_as_baked(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     } else if spec.requires_users() {
         authentication::enable(&MemberClient::connect(&MemberAddress::local(&spec))?)?;
     }
-    CaCopy::update(&spec)?;
+    CaCopy::update(&spec, output)?;
     first_backup::make(&spec, output);
     Ok(Exit::Done)
 }

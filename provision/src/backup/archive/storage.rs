@@ -14,12 +14,12 @@ use super::super::BackupError;
 use super::super::remote::open_store;
 use super::segment::INDEX_DIGITS;
 use super::{Segment, SegmentChain};
-use crate::backup::encryption::{self, EncryptionError};
 use crate::backup::store::{Object, Store, StoreError};
 use crate::config::{Backup, Remote, StoragePrefix};
 use crate::host::{
     Ownership, chown_like, file_error, parent_dir, read_secret, remove_if_present, replace_file, sync_parent,
 };
+use crate::pki::encryption::{self, EncryptionError};
 
 /// The directory, next to the backups, that holds the archives of all incarnations.
 const DIRECTORY: &str = "log";

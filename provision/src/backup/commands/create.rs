@@ -22,7 +22,7 @@ use crate::backup::{
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Failure};
-use crate::config::{ByteSize, HttpUrl, Remote, Spec, TlsMode};
+use crate::config::{ByteSize, HttpUrl, Remote, Spec};
 use crate::exit_code::Exit;
 use crate::host::disk::data_origin;
 use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance, wait_for_maintenance_lock};
@@ -311,7 +311,6 @@ fn save(
         config: &configuration.text,
         cluster_name: spec.token.as_str(),
         ca_fingerprint: pki::newest_ca(spec),
-        revoked_users: revoked_users(spec, &mut client, output),
         incarnations: &incarnations,
         deadline: Deadline::within(spec.backup.timeout.as_duration()),
         bar: &bar,
@@ -369,7 +368,7 @@ fn save(
         );
     }
 
-    let uploaded = remote.map(|remote| upload(remote, &path, &meta, backup_job.deadline, output));
+    let uploaded = remote.map(|remote| upload(spec, remote, &path, &meta, backup_job.deadline, output));
     if let Some(Err(error)) = &uploaded {
         // A full bucket refuses every upload until something is removed. The upload's error is the one to report.
         if matches!(
@@ -396,21 +395,6 @@ fn save(
         backup: meta,
         remote: uploaded,
     })
-}
-
-/// A backup is worth more than this list, which the earlier backups have too. So a member without a leader gives none.
-fn revoked_users(spec: &Spec, client: &mut MemberClient, output: &Output) -> pki::RevokedUsers {
-    if spec.tls.mode != TlsMode::ClusterCa || client.status().is_ok_and(|status| status.leader_id.is_none()) {
-        return pki::RevokedUsers::default();
-    }
-    match client.access_names() {
-        Ok(access) => pki::RevokedUsers(access.revoked),
-        Err(error) => {
-            let text = format!("the backup does not list the revoked users: {error}");
-            output.log(StepStatus::Warning, PHASE, &text, json!({}));
-            pki::RevokedUsers::default()
-        }
-    }
 }
 
 /// The checks that precede a backup. It fails unless they are complete, so that its unit repeats it.
@@ -507,6 +491,7 @@ fn find_rival(new: &BackupMeta, earlier: &[BackupMeta]) -> Option<String> {
 }
 
 fn upload(
+    spec: &Spec,
     remote: &Remote,
     path: &Path,
     meta: &BackupMeta,
@@ -515,7 +500,18 @@ fn upload(
 ) -> Result<String, CommandError> {
     let start_time = clock::now();
     let backups = RemoteBackups::open(remote, output.bar(PHASE))?;
-    let stored = backups.upload(path, meta, deadline)?;
+
+    // The data matters more, and `status` reports that the bucket lacks the CA.
+    let ca = pki::SealedCa::for_backup(spec).unwrap_or_else(|error| {
+        output.log(
+            StepStatus::Warning,
+            PHASE,
+            &format!("the backup lacks the CA: {error}"),
+            json!({}),
+        );
+        None
+    });
+    let stored = backups.upload(path, meta, ca, deadline)?;
     let location = format!("{}{}/{}", backups.display_url(), meta.storage_prefix(), meta.name);
     let text = format!(
         "sent to {location} ({}{}, read back and compared, took {:.3} s)",

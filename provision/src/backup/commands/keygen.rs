@@ -10,11 +10,11 @@ use clap::Args;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::backup::encryption::generate_identity;
 use crate::command::{CommandError, Hint};
 use crate::exit_code::Exit;
 use crate::host::{file_error, ignore_in_git, remove_if_present, sync_parent};
 use crate::output::Output;
+use crate::pki::encryption::generate_identity;
 
 #[derive(Debug, Args)]
 pub(crate) struct KeygenArguments {

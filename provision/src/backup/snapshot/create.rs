@@ -38,7 +38,6 @@ pub(crate) struct BackupOptions<'a> {
     pub(crate) config: &'a str,
     pub(crate) cluster_name: &'a str,
     pub(crate) ca_fingerprint: Option<String>,
-    pub(crate) revoked_users: RevokedUsers,
     pub(crate) author: Author,
     pub(crate) slot: NameSlot,
     /// The incarnations that the host has been part of.
@@ -155,7 +154,7 @@ pub(crate) fn create(
             has_quorum: Some(has_quorum),
             is_confirmed,
             ca_fingerprint: options.ca_fingerprint.clone(),
-            revoked_users: options.revoked_users.clone(),
+            revoked_users: RevokedUsers::default(),
             kept_at: options.kept_at,
             host: Some(options.author.clone()),
             reserved_bytes,

@@ -51,7 +51,7 @@ pub(crate) struct BackupMeta {
     /// releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ca_fingerprint: Option<String>,
-    /// The users of removed applications. After the loss of all hosts, this keeps them out of older data too.
+    /// The users of removed applications. Only release 0.6.0 has written this.
     #[serde(default, skip_serializing_if = "RevokedUsers::is_empty")]
     pub(crate) revoked_users: RevokedUsers,
     /// The Unix time at which the operator has kept this history after a rollback, if that has happened.
@@ -122,6 +122,12 @@ impl BackupMeta {
             .is_some_and(|machine| machine.is_clone_of(self.incarnation))
     }
 
+    /// The fingerprint of the CA whose encrypted copy this backup in a bucket has.
+    pub(crate) fn stored_ca(&self) -> Option<&str> {
+        let has_ca = self.stored.as_ref().is_some_and(|stored| stored.has_ca);
+        self.ca_fingerprint.as_deref().filter(|_| has_ca)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.keys == Some(0) || self.revision <= 1
     }
@@ -175,6 +181,9 @@ pub(crate) struct StoredSnapshot {
     pub(crate) size: u64,
     pub(crate) sha256: Sha256Hex,
     pub(crate) encrypted: bool,
+    /// Whether an encrypted copy of the CA is stored beside it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_ca: bool,
 }
 
 /// A backup in the directory.

@@ -142,7 +142,6 @@ fn create_in(dir: &Path, client: &mut MemberClient) -> BackupError {
         kept_at: None,
         cluster_name: "test",
         ca_fingerprint: None,
-        revoked_users: crate::pki::RevokedUsers::default(),
         author: Author::default(),
         slot: NameSlot::ANY,
         incarnations: &[],

@@ -13,6 +13,12 @@ use crate::pki::{APPLICATIONS_FILE, Applications, AuthorityChange, CertDir, Cert
 use crate::remote::{Readers, Script};
 
 impl Task<'_> {
+    /// The host would otherwise take the discarded CA back from the copy beside its data.
+    pub(super) fn discard_certificates(&self) -> Result<(), CommandError> {
+        self.send(&Change::SetCaCopyAside)?;
+        self.run_script(&Script::MoveAside(self.host.spec().tls.dir.as_str()))
+    }
+
     pub(super) fn restore_ca(&self) -> Result<(), CommandError> {
         let secrets = &self.context.secrets;
         let Some(ca) = secrets.ca().map_err(|error| failed(&error))? else {
@@ -99,6 +105,7 @@ pub(crate) fn delete_saved_ca(context: &Context<'_>, host: &Host) -> Result<bool
     // This machine has only one of the two keys of a rotation.
     let is_saved = pki.rotation.is_none() && context.secrets.ca()?.map(|ca| ca.fingerprint()) == pki.authority;
     if is_saved {
+        host.remote.send(&Change::DeleteCaCopies)?;
         remove_authority_files(host, &signing_files())?;
         host.remote.run(&Script::SyncFileSystem(host.spec().tls.dir.as_str()))?;
     }

@@ -31,6 +31,7 @@ pub(crate) fn describe(context: &Context<'_>, action: &Action<'_>, host: &Host) 
             let path = context.secrets.ca_path();
             ("pki", &*format!("install the CA from {}", path.display()))
         }
+        Action::FetchCa { .. } => ("pki", "take the CA from the bucket"),
         Action::InitCa if host.state.pki.authority.is_some() => ("pki", "issue certificates"),
         Action::InitCa => ("pki", "set up the CA, issue certificates"),
         Action::GetCertificates(signer) => (

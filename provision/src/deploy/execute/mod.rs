@@ -122,11 +122,19 @@ impl Task<'_> {
                 is_unmanaged: context.options.is_unmanaged,
                 data_dir: host.state.etcd_data_dir.as_ref().map(Into::into),
             })?,
-            Action::DiscardCertificates => self.run_script(&Script::MoveAside(host.spec().tls.dir.as_str()))?,
+            Action::DiscardCertificates => self.discard_certificates()?,
             Action::RestoreCa => self.restore_ca()?,
+            Action::FetchCa { store, may_fail } => match self.send(&Change::FetchCa(*store)) {
+                Err(error) if *may_fail => return Ok(vec![format!("the cluster gets a new CA: {}", error.cause())]),
+                fetched => fetched?,
+            },
             Action::InitCa => {
                 self.send(&Change::InitCa)?;
-                save_ca(context, host)?;
+
+                // A saved CA is the sign of an earlier store, so that of a new cluster is saved once the cluster serves.
+                if host.state.has_data {
+                    save_ca(context, host)?;
+                }
             }
             Action::GetCertificates(signer) => self.get_certificates(signer)?,
             Action::Bootstrap => self

@@ -4,10 +4,11 @@
 use crate::cluster_file::HostEntry;
 use crate::cluster_file::history::History;
 use crate::command::{CommandError, shell_command};
-use crate::config::{LeafRole, MemberName, Spec};
+use crate::config::{MemberName, Spec};
 use crate::deploy::applied_settings::StoredSettings;
 use crate::deploy::context::Context;
 use crate::deploy::observe::{Host, PresentConfig, inspect};
+use crate::deploy::requests::Change;
 use crate::exit_code::Exit;
 use crate::output::StepStatus;
 use crate::remote::{Remote, Script};
@@ -59,8 +60,13 @@ fn try_retire(context: &Context<'_>, hosts: &[Host], name: &str, has_ca: bool) -
         remote.probe(remaining.remote.machine().package.as_slice())?;
         remote.stage_package(&|_| {})?;
     }
-    let state = inspect(&remote, &|_| {})?;
+    let retired = retire_host(context, hosts, &remote, has_ca);
     remote.remove_staged_files();
+    retired
+}
+
+fn retire_host(context: &Context<'_>, hosts: &[Host], remote: &Remote, has_ca: bool) -> Result<(), CommandError> {
+    let (remaining, state) = (&hosts[0], inspect(remote, &|_| {})?);
     let is_former_member = state.cluster_id() == remaining.state.cluster_id()
         && state
             .member_id()
@@ -68,26 +74,25 @@ fn try_retire(context: &Context<'_>, hosts: &[Host], name: &str, has_ca: bool) -
         && hosts
             .iter()
             .all(|host| host.remote.machine().boot != remote.machine().boot);
-    let spec = PresentConfig::of(&state, &StoredSettings::read(&remote)?)
+    let spec = PresentConfig::of(&state, &StoredSettings::read(remote)?)
         .ok()
         .and_then(|present| present.spec());
     let Some(spec) = spec.filter(|_| is_former_member) else {
-        return Err(failed(format!("{} is no longer that host", remote.entry.ssh)));
+        return Err(CommandError::of_hosts(
+            Exit::Failed,
+            format!("{} is no longer that host", remote.entry.ssh),
+        ));
     };
     remote.run(&Script::DisableUnits)?;
-    let dir = spec.tls.dir.as_str();
-    if has_ca && !remote.run(&Script::FindDir(dir))?.is_empty() {
-        let pairs = LeafRole::ALL.map(|role| ["key", "crt"].map(|end| format!("{dir}/{role}.{end}")));
-        let others = ["authority", "signer.json"].map(|name| format!("{dir}/{name}"));
-        remote.run(&Script::Remove(&[pairs.as_flattened(), &others].concat()))?;
-        remote.run(&Script::SyncFileSystem(dir))?;
+    if has_ca {
+        remote.send(&Change::DeleteKeys)?;
     }
 
     // The store can issue new credentials, but nothing replaces the last copy of a decryption key.
     let may_delete = |secret: &BucketSecret| {
         !secret.is_identity || secret.has_local_copy || hosts.iter().any(|host| has_identity(host, &secret.hash))
     };
-    for path in delete_bucket_secrets(context, &remote, &spec, "members", may_delete)? {
+    for path in delete_bucket_secrets(context, remote, &spec, "members", may_delete)? {
         let text =
             format!("{path} stays, because it may be the last copy of a secret of the bucket. Save it, then delete it");
         context.show(StepStatus::Warning, remote.name(), "members", &text);

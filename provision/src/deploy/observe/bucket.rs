@@ -1,8 +1,6 @@
 //! Finds out whether the bucket has backups of the cluster, before any host is changed.
 
-use std::collections::BTreeSet;
-
-use crate::backup::BackupMeta;
+use crate::backup::ca;
 use crate::clock;
 use crate::command::CommandError;
 use crate::config::{KeySource, StoragePrefix};
@@ -26,6 +24,8 @@ pub(crate) struct NewestBackup {
     /// In Unix seconds.
     pub(crate) time: u64,
     pub(crate) ca_fingerprint: Option<String>,
+    /// The incarnation whose backups can give that CA to a host.
+    pub(crate) store_with_ca: Option<StoragePrefix>,
     pub(crate) is_encrypted: bool,
 }
 
@@ -61,26 +61,17 @@ pub(crate) fn find_backups(host: &Remote, origin: Option<StoragePrefix>) -> Resu
     {
         return Ok(Backups::Unknown(error));
     }
-    let newest = newest(&backups, origin).or(backups.last());
-    Ok(newest.map_or(Backups::None, |backup| {
+    let mut of_store = ca::of_store(&backups, origin);
+    let with_ca = ca::with_present_ca(&of_store)
+        .pop()
+        .filter(|_| bucket.identity.is_some());
+    let store_with_ca = with_ca.map(|backup| backup.storage_prefix());
+    Ok(of_store.pop().or(backups.last()).map_or(Backups::None, |backup| {
         Backups::Newest(NewestBackup {
             time: backup.unix_seconds(),
             ca_fingerprint: backup.ca_fingerprint.clone(),
+            store_with_ca,
             is_encrypted: backup.stored.as_ref().is_some_and(|stored| stored.encrypted),
         })
     }))
-}
-
-/// `backups` has the newest last.
-fn newest(backups: &[BackupMeta], origin: Option<StoragePrefix>) -> Option<&BackupMeta> {
-    let mut lineage = BTreeSet::from_iter(origin);
-    let mut newest = None;
-    for backup in backups {
-        let mut own = backup.predecessors.iter().copied().chain([backup.storage_prefix()]);
-        if origin.is_none() || own.any(|id| lineage.contains(&id)) {
-            lineage.insert(backup.storage_prefix());
-            newest = Some(backup);
-        }
-    }
-    newest
 }

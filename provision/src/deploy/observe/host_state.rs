@@ -42,9 +42,9 @@ pub(crate) struct HostState {
     pub(crate) addresses: BTreeSet<IpAddr>,
     /// The member's name in the present configuration, if there is one.
     pub(crate) name: Option<String>,
-    /// Whether there is data, or a data disk that is not mounted yet.
+    /// Whether there is data, or a data disk that cannot be read.
     pub(crate) has_data: bool,
-    /// On a host without data: the newest backup of the intended cluster on its own disks.
+    /// On a host without data: the newest backup of the intended cluster on its own disks, or the copy of a CA.
     pub(crate) earlier_data: Option<String>,
     pub(crate) record: Option<ClusterRecord>,
     /// The version of the server's process, if it runs.

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::{Backups, Host, find_backups};
-use crate::backup::encryption;
 use crate::cluster_file::{HostEntry, SecretFile};
 use crate::command::CommandError;
 use crate::command::guard::{Consent, Loss};
 use crate::config::{KeySource, SecretSource};
+use crate::pki::encryption;
 use crate::remote::{Remote, Script};
 
 #[derive(Clone, Debug, Default)]

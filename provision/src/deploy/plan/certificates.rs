@@ -5,7 +5,7 @@ use provision_base::hint::with_hints;
 use super::{Action, CaIdentity, Intent, Plan, membership, running_cluster, select};
 use crate::command::guard::Consent;
 use crate::command::{Hint, ShellCommand, shell_command};
-use crate::config::{HttpUrl, Spec, TlsMode};
+use crate::config::{HttpUrl, Spec, StoragePrefix, TlsMode};
 use crate::deploy::observe::{Backups, ClusterMember, Host, HostState, NewestBackup};
 use crate::pki::{RecordedCa, Rotation, SIGNER_PORT};
 
@@ -51,6 +51,7 @@ fn newest_holder(hosts: &[Host], is_accepted: impl Fn(&Host, &String) -> bool) -
         (
             !is_behind,
             member.is_some(),
+            !pki.is_incomplete,
             pki.rotation.is_some(),
             pki.authority_created,
         )
@@ -89,8 +90,9 @@ fn recorded_ca(hosts: &[Host], intent: &Intent) -> Option<RecordedCa> {
     on_hosts.chain(in_bucket).max_by_key(|ca| ca.time)
 }
 
-/// The CA for hosts that trust none: that of the newest backup, or else one that a host or the operator has. A CA that
-/// the cluster has replaced is never used again, because the reason may have been a leak.
+/// The CA for hosts that trust none: that of the newest backup, or else one that a host or the operator has. The
+/// bucket's copy comes last, because it may lack a recent rotation. A CA that the cluster has replaced is never used again,
+/// because the reason may have been a leak.
 fn ca_to_restore(hosts: &[Host], intent: &Intent) -> Option<String> {
     let of_hosts = hosts.iter().filter_map(|host| {
         Some(CaIdentity {
@@ -111,7 +113,17 @@ fn ca_to_restore(hosts: &[Host], intent: &Intent) -> Option<String> {
         known.retain(|ca| ca.fingerprint == recorded.fingerprint || ca.created > recorded.time);
         known.sort_by_key(|ca| ca.fingerprint != recorded.fingerprint);
     }
-    known.into_iter().next().map(|ca| ca.fingerprint)
+    let in_bucket = ca_in_bucket(hosts, intent).map(|(fingerprint, _)| fingerprint);
+    known.into_iter().next().map(|ca| ca.fingerprint).or(in_bucket)
+}
+
+/// The cluster's last CA, and the store whose encrypted backups have it.
+fn ca_in_bucket(hosts: &[Host], intent: &Intent) -> Option<(String, StoragePrefix)> {
+    let Backups::Newest(backup) = &intent.backups else {
+        return None;
+    };
+    let last = recorded_ca(hosts, intent)?.fingerprint;
+    (backup.ca_fingerprint.as_ref() == Some(&last)).then_some((last, backup.store_with_ca?))
 }
 
 fn new_ca(host: &Host) -> Consent {
@@ -297,6 +309,11 @@ fn distribute<'a>(plan: &mut Plan<'a>, hosts: &'a [Host], wanted: &[&'a Host], i
         .is_some_and(|ca| trusted.contains(&ca.fingerprint));
     if holder.is_none() && is_saved {
         plan.together(Action::RestoreCa, &[signer]);
+    } else if holder.is_none()
+        && let Some((_, store)) = ca_in_bucket(hosts, intent).filter(|(ca, _)| trusted.contains(ca))
+    {
+        let may_fail = intent.consents.contains(&new_ca(signer));
+        plan.together(Action::FetchCa { store, may_fail }, &[signer]);
     }
     if holder.is_none() || is_unusable(signer, trusted) {
         plan.together(Action::InitCa, &[signer]);

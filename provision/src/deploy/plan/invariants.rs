@@ -139,7 +139,9 @@ fn assert_nothing_is_discarded_without_consent(plan: &Plan<'_>, hosts: &[Host], 
     let trusts_ca_in_use =
         |host: &&Host| intent.keeps_data(host) && host.state.pki.trusted.iter().any(|ca| in_use.contains(ca));
     let has_lost_ca = hosts.iter().any(super::certificates::has_lost_certificates);
-    let restores_ca = steps.iter().any(|step| step.action == Action::RestoreCa);
+    let restores_ca = steps
+        .iter()
+        .any(|step| matches!(step.action, Action::RestoreCa | Action::FetchCa { .. }));
     let creates_ca = |host: &&Host| host.state.pki.authority.is_none() && !restores_ca;
 
     for step in steps {
@@ -189,7 +191,8 @@ fn assert_one_member_changes_at_a_time(steps: &[Step<'_>], hosts: &[Host]) {
             Action::Join | Action::Replace | Action::Remove(_) | Action::RemoveLost(_) => true,
             Action::Bootstrap => step.hosts.iter().any(is_serving),
             Action::Check(_) | Action::Install | Action::InstallSecrets => false,
-            Action::DiscardCertificates | Action::RestoreCa | Action::InitCa | Action::GetCertificates(_) => false,
+            Action::DiscardCertificates | Action::RestoreCa | Action::FetchCa { .. } => false,
+            Action::InitCa | Action::GetCertificates(_) => false,
         };
         assert!(
             !must_run_alone || step.hosts.len() == 1,
@@ -243,7 +246,11 @@ fn assert_no_cluster_is_created_over_data(plan: &Plan<'_>, hosts: &[Host], inten
 fn provides_certificates(action: &Action<'_>) -> bool {
     matches!(
         action,
-        Action::DiscardCertificates | Action::RestoreCa | Action::InitCa | Action::GetCertificates(_)
+        Action::DiscardCertificates
+            | Action::RestoreCa
+            | Action::FetchCa { .. }
+            | Action::InitCa
+            | Action::GetCertificates(_)
     )
 }
 

@@ -157,9 +157,10 @@ impl<'a> Planner<'a, '_> {
             self.intent.recover_command()
         );
 
-        // A bare `--recreate` overrides the record on this machine, but no backup.
+        // A bare `--recreate` overrides what this machine has, but no backup.
         let has_flag_without_name = self.intent.consents.contains(&Consent::Recreate(String::new()));
         let was_deployed = self.intent.known_cluster.is_some() && !has_flag_without_name;
+        let has_saved_ca = self.intent.saved_ca.is_some() && !has_flag_without_name;
         let has_no_record = self.intent.is_job && self.hosts[0].spec().backup.remote.is_none();
         let on_host = self
             .hosts
@@ -172,6 +173,7 @@ impl<'a> Planner<'a, '_> {
             }
             _ if let Some((host, backup)) = on_host => format!("{host} has {backup}. {restore}"),
             _ if was_deployed => format!("it was deployed from this file before. Check the addresses. {restore}"),
+            _ if has_saved_ca => format!("this machine has the key of its CA, so it has existed before. {restore}"),
             Backups::Unknown(why) => format!("the bucket may have backups of it, and cannot be listed: {why}"),
             Backups::None if has_no_record && !has_flag_without_name => {
                 "without a bucket, a job cannot tell a new cluster from one that has lost all its hosts. Create a new \

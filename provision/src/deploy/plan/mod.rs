@@ -35,7 +35,7 @@ use super::observe::{Backups, ClusterMember, Host, RecoveryRecord};
 use crate::checks::QuotaChange;
 use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, Hint, ShellCommand, shell_command};
-use crate::config::{ClientEntry, ClusterId};
+use crate::config::{ClientEntry, ClusterId, StoragePrefix};
 use crate::exit_code::Exit;
 
 /// What the operator has allowed, and what earlier runs have recorded.
@@ -90,6 +90,11 @@ pub(crate) enum Action<'a> {
     DiscardCertificates,
     /// Copy the saved CA to the host.
     RestoreCa,
+    /// Take the CA from the encrypted backups of this store. With `may_fail`, the operator has accepted a new one.
+    FetchCa {
+        store: StoragePrefix,
+        may_fail: bool,
+    },
     /// Create the CA unless the host has it, and the host's own certificates.
     InitCa,
     /// Copy the CA from this host, and issue the host's own certificates with it.

@@ -16,6 +16,7 @@ use super::*;
 use crate::client::access::{AccessState, Grant};
 use crate::cluster_file::ClusterFile;
 use crate::command::{CommandError, guard};
+use crate::config::StoragePrefix;
 use crate::config::{ByteSize, ClusterRecord, MemberId, RecordedMember, Spec, Stage, quorum};
 use crate::deploy::observe::{NewestBackup, SeenClient};
 use crate::diagnosis::MemberState;
@@ -194,10 +195,17 @@ impl World {
 
     fn back_up(&mut self) {
         if let Some((id, up)) = self.serving() {
+            let time = self.tick();
+            let store = StoragePrefix {
+                cluster: id,
+                incarnation: None,
+            };
+            let is_encrypted = time.is_multiple_of(2);
             let backup = NewestBackup {
-                time: self.tick(),
+                time,
                 ca_fingerprint: self.machines[up[0]].trusted.first().map(Ca::to_string),
-                is_encrypted: false,
+                store_with_ca: is_encrypted.then_some(store),
+                is_encrypted,
             };
             self.backup = Some((self.clusters[&id].clone(), backup));
         }
@@ -407,6 +415,10 @@ impl World {
                 (machine.authority, machine.issuer, machine.rotation) = (None, None, None);
             }
             Action::RestoreCa => machine.authority = operator.ca,
+            Action::FetchCa { .. } => {
+                let (_, backup) = self.backup.as_ref().expect("a backup");
+                machine.authority = backup.ca_fingerprint.as_ref().map(|ca| ca.parse().expect("a CA"));
+            }
             Action::InitCa => {
                 assert!(
                     machine.authority.is_some() || machine.trusted.is_empty(),

@@ -186,6 +186,7 @@ fn backup(ca: Option<&str>, time: u64) -> Backups {
     Backups::Newest(NewestBackup {
         time,
         ca_fingerprint: ca.map(str::to_owned),
+        store_with_ca: None,
         is_encrypted: false,
     })
 }
@@ -260,7 +261,7 @@ fn restore_keeps_the_ca_of_the_newest_backup_or_needs_consent() {
 #[test]
 fn turning_a_protection_off_needs_its_flag() {
     let bucket = "backup.remote = { kind = 'google', bucket = 'b', credentials = 'instance'";
-    let recipient = crate::backup::encryption::generate_identity().to_public();
+    let recipient = crate::pki::encryption::generate_identity().to_public();
     let encrypted = format!("{bucket}, encrypt_to = ['{recipient}'] }}");
     let check = |present: &str, wanted: &str, expected: &[&str]| {
         let parse = |settings: &str| {

@@ -6,10 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{run_pki, spec};
 use crate::adoption::{self, AdoptArguments};
-use crate::backup::ahead;
+use crate::backup::{ahead, ca};
 use crate::checks::{FindingEvent, Verdict};
-use crate::command::CommandError;
-use crate::config::TimeSpan;
+use crate::command::guard::Consent;
+use crate::command::{CommandError, Hint};
+use crate::config::{StoragePrefix, TimeSpan};
 use crate::exit_code::Exit;
 use crate::invocation::arguments::{GlobalArguments, WithCluster};
 use crate::maintenance::commands::upgrade::{self, UpgradeArguments};
@@ -21,6 +22,7 @@ use crate::output::Output;
 use crate::pki::commands::PkiCommand;
 use crate::pki::commands::renew::RenewArguments;
 use crate::pki::commands::rotate::RotateArguments;
+use crate::pki::{CaCopy, CertDir, delete_keys};
 use crate::remote::request::{Request, SettingsUse, require_exit};
 use crate::setup::commands::apply::{self, ApplyArguments};
 use crate::setup::commands::bootstrap::{self, BootstrapArguments};
@@ -66,6 +68,12 @@ pub(crate) enum Change {
         trial: TimeSpan,
     },
     InitCa,
+    /// Takes the CA from the encrypted backups of this store.
+    FetchCa(StoragePrefix),
+    SetCaCopyAside,
+    DeleteCaCopies,
+    /// Deletes all keys of a host whose member was removed.
+    DeleteKeys,
     RenewCertificates,
     ReplaceKeys,
     StartRotation,
@@ -83,7 +91,11 @@ impl Request for Change {
             Change::Bootstrap { .. } | Change::Apply { .. } | Change::Join { .. } | Change::Replace { .. } => {
                 SettingsUse::ToApply
             }
-            Change::InitCa | Change::KeepNewStore => SettingsUse::OfFile,
+            Change::InitCa
+            | Change::FetchCa(_)
+            | Change::SetCaCopyAside
+            | Change::DeleteCaCopies
+            | Change::KeepNewStore => SettingsUse::OfFile,
             Change::Adopt { .. } => SettingsUse::Edited,
             Change::RemoveLost(_)
             | Change::Remove(_)
@@ -91,6 +103,7 @@ impl Request for Change {
             | Change::UseInstalledServer { .. }
             | Change::RenewCertificates
             | Change::ReplaceKeys
+            | Change::DeleteKeys
             | Change::StartRotation => SettingsUse::Applied,
         }
     }
@@ -189,6 +202,21 @@ impl Change {
                 upgrade::run(global, &arguments, output)
             }
             Change::InitCa => run_pki(global, &PkiCommand::Init, output),
+            Change::FetchCa(store) => {
+                let spec = spec(global)?;
+                let copy = ca::fetch(&spec, store, output)
+                    .and_then(|copy| copy.ok_or_else(|| CommandError::failed("the bucket no longer has the CA")));
+                let consent = Consent::NewCa(spec.token.to_string());
+                let advice = Hint::text(format!(
+                    "to continue with a new CA, which locks all clients out, add {consent}"
+                ));
+                copy.map_err(|error| error.hint(advice))?
+                    .install(&CertDir::for_host(&spec.tls))?;
+                Ok(Exit::Done)
+            }
+            Change::SetCaCopyAside => Ok(CaCopy::set_aside(&spec(global)?).map(|_| Exit::Done)?),
+            Change::DeleteCaCopies => Ok(CaCopy::remove_all(&spec(global)?).map(|()| Exit::Done)?),
+            Change::DeleteKeys => Ok(delete_keys(&spec(global)?).map(|()| Exit::Done)?),
             Change::RenewCertificates => renew(false),
             Change::ReplaceKeys => renew(true),
             Change::StartRotation => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::adoption;
-use crate::checks::{CheckPreview, DeploymentChecks, has_data};
+use crate::checks::{CheckPreview, DeploymentChecks};
 use crate::client::access::AccessState;
 use crate::client::{MemberAddress, MemberClient, MemberError};
 use crate::command::{CommandError, Failure};
@@ -18,12 +18,12 @@ use crate::diagnosis::{Condition, Observation, Observer, Scope};
 use crate::host::facts::recorded_state;
 use crate::host::network::addresses::own_addresses;
 use crate::host::os_update::kernel_fallback;
-use crate::host::{RealHost, ServerBinary, check_data_disk, file_error, is_data_disk_unmounted, server_damage};
+use crate::host::{RealHost, ServerBinary, check_data_disk, file_error, has_data, server_damage};
 use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
 use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::maintenance::commands::upgrade;
 use crate::output::Output;
-use crate::pki::{self, PkiInventory, TrustedCas};
+use crate::pki::{self, CaCopy, CertDir, PkiInventory, TrustedCas};
 use crate::remote::request::{ReadOnly, Request, SettingsUse};
 use crate::setup::confirm::refuse_taken_port;
 use crate::setup::observe::server_check;
@@ -181,7 +181,7 @@ fn state(global: &GlobalArguments, output: &Output) -> Result<HostState, Command
         other_etcd: adoption.other.map(|found| found.map(other_etcd)),
         is_adopting: adoption::is_unfinished()?,
         addresses: own_addresses()?,
-        has_data: has_data(spec) || has_data(&wanted) || is_data_disk_unmounted(&wanted),
+        has_data: has_data(spec) || has_data(&wanted),
         record: recorded_state(&RealHost::open(None)?)?.cluster,
         is_binary_stale: running
             .as_ref()
@@ -195,6 +195,9 @@ fn state(global: &GlobalArguments, output: &Output) -> Result<HostState, Command
     };
     if !state.has_data {
         state.earlier_data = Survey::of_backup_dir(&wanted, output).earlier_data().map(str::to_owned);
+        if state.earlier_data.is_none() && CaCopy::exists(&wanted) {
+            state.earlier_data = Some(format!("the CA of an earlier store in {}", wanted.data_dir));
+        }
     }
     if state.running_version.is_some() {
         clock::wait_for(LEADER_TIMEOUT, || {
@@ -306,9 +309,14 @@ pub(crate) fn config_files() -> Result<Vec<ConfigFile>, CommandError> {
     Ok(files)
 }
 
-/// A host without certificates may still know its CA from its backups.
+/// A host that has lost its CA may have a copy beside its data, or know the CA from its backups.
 fn read_pki(spec: &Spec) -> Result<PkiInventory, CommandError> {
     let mut inventory = PkiInventory::read(spec, &pki::host_name(), clock::unix_seconds())?;
+
+    // Another host may have the CA. If this one is to sign, `pki init` reports why its copy is unusable.
+    if let Ok(Some(copy)) = CaCopy::to_take(&CertDir::for_host(&spec.tls), spec) {
+        inventory = copy.inventory(inventory)?;
+    }
     if spec.tls.mode == TlsMode::ClusterCa && inventory.trusted.is_empty() {
         inventory.recorded = crate::backup::recorded_ca(spec);
     }

@@ -9,12 +9,12 @@ use age::secrecy::ExposeSecret;
 use nix::unistd::Group;
 use serde::{Deserialize, Serialize};
 
-use crate::backup::encryption;
 use crate::command::CommandError;
 use crate::host::{Ownership, file_error, parent_dir, replace_file};
 use crate::invocation::arguments::GlobalArguments;
 use crate::output::Output;
 use crate::paths;
+use crate::pki::encryption;
 use crate::pki::{CertDir, FileOwner, SharedAuthority};
 use crate::remote::request::Request;
 

@@ -117,8 +117,7 @@ struct TlsVariables<'a> {
 struct CertRenewService<'a> {
     dir: &'a str,
     kubeadm_dir: Option<&'a str>,
-    /// The directories of the applications whose certificates this host issues.
-    client_dirs: Vec<String>,
+    data_dir: &'a str,
 }
 
 #[derive(Template)]
@@ -448,14 +447,10 @@ pub(in crate::desired) fn defrag_timer(spec: &Spec) -> Result<String, RenderErro
 pub(in crate::desired) fn cert_renew_service(spec: &Spec) -> Result<String, RenderError> {
     let dir = spec.tls.dir.as_str();
     let kubeadm_dir = spec.tls.kubeadm_dir.as_ref().map(|dir| dir.as_str());
-    let clients = if kubeadm_dir.is_some() { &[] } else { &spec.clients[..] };
     let service = CertRenewService {
         dir,
         kubeadm_dir,
-        client_dirs: clients
-            .iter()
-            .map(|client| format!("{}/{}", crate::paths::CLIENTS_DIR, client.name))
-            .collect(),
+        data_dir: spec.data_dir.as_str(),
     };
     render_template("holdfast-cert-renew.service", &service)
 }

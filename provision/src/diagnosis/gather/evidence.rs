@@ -186,7 +186,7 @@ fn endpoint_error(spec: &Spec) -> Option<String> {
     if spec.clients.is_empty() {
         return None;
     }
-    let url: HttpUrl = single_host::endpoints(spec).pop()?.parse().ok()?;
+    let url: HttpUrl = pki::own_endpoints(spec).pop()?.parse().ok()?;
     if !matches!(url.host(), Host::Ip(_)) || missing_address(&url).is_some() {
         return None;
     }

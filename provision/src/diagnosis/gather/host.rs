@@ -30,9 +30,9 @@ use crate::host::records::last_start::SinceLastStart;
 use crate::host::systemd::UnitReport;
 use crate::host::systemd::drop_in_origin::adds_condition;
 use crate::host::systemd::unit_files::read_text;
-use crate::host::{MemberDirs, Target, can_format_data_disk, is_data_disk_unmounted, maintenance, systemd};
+use crate::host::{MemberDirs, Target, can_format_data_disk, has_data, is_data_disk_unmounted, maintenance, systemd};
 use crate::pki::expiry::first_to_expire;
-use crate::pki::{ApplicationDir, CertDir, CertificateStatus, ProblemKind, recorded_clock_jump};
+use crate::pki::{ApplicationDir, CaCopy, CertDir, CertificateStatus, ProblemKind, recorded_clock_jump};
 use crate::setup::first_boot_state;
 use crate::{backup, checks, paths, pki};
 
@@ -286,7 +286,7 @@ pub(super) fn obstacles_to_start(observer: Observer<'_>, process: Option<u32>, d
         unreadable_files: denied_paths.filter(is_in_tls_dir).collect(),
         denied,
         is_suspended: process_status.is_some_and(|status| status.contains("\nState:\tT")),
-        is_disk_unmounted: is_data_disk_unmounted(spec) || awaits_mount,
+        is_disk_unmounted: (is_data_disk_unmounted(spec) && has_data(spec)) || awaits_mount,
         missing_file_systems,
         file_system_error,
         ..Obstacles::default()
@@ -404,9 +404,10 @@ fn own_certificate(spec: &Spec, dir: &CertDir, status: &CertificateStatus) -> Ce
         }),
         (_, why) => Err(why.unwrap_or_default()),
     };
+    let has_copy = || spec.cluster == Cluster::Single && matches!(CaCopy::to_take(dir, spec), Ok(Some(_)));
     let renewal = match (spec.tls.mode, status.role) {
         (TlsMode::ClusterCa, "ca") if validity.is_ok() => Renewal::Rotation,
-        (TlsMode::ClusterCa, _) if !dir.has_authority() => Renewal::Signer,
+        (TlsMode::ClusterCa, _) if !dir.has_authority() && !has_copy() => Renewal::Signer,
         (TlsMode::ClusterCa, _) if spec.cluster != Cluster::Single && !dir.has_usable_authority() => Renewal::Signer,
         (TlsMode::ClusterCa, "ca") if !status.path.exists() => Renewal::ThisHost,
         (_, role) if role != "ca" && spec.tls.is_renewed() => Renewal::ThisHost,

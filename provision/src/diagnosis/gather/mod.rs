@@ -247,6 +247,7 @@ impl<'a> Observer<'a> {
                 rotation,
                 bucket: bucket.map(|bucket| Ok(bucket?.url)),
                 archive: archive.flatten(),
+                ca_to_keep: listed.as_ref().and_then(|listed| stored::ca_to_keep(spec, listed)),
                 loss_without_members: listed.map(|listed| listed.map_or_else(DiskLoss::unknown, |stored| stored.loss)),
                 evidence,
                 ..comparison

@@ -16,6 +16,7 @@ use crate::diagnosis::observation::Observed;
 use crate::host::disk::backup_place::{is_archived, is_on_data_disk};
 use crate::host::maintenance::{self, ArchiveState};
 use crate::host::unit_state;
+use crate::pki::{self, CertDir};
 use crate::progress::ProgressLine;
 use crate::survey::EarlierStore;
 use crate::{clock, paths};
@@ -29,6 +30,8 @@ pub(super) struct Stored {
     archive: Observed<String>,
     /// What the loss of the data's disk would cost, if no other member had the data.
     pub(super) loss: DiskLoss,
+    /// The CA that a recovery would get from the bucket.
+    ca: Option<String>,
 }
 
 /// In seconds.
@@ -60,7 +63,22 @@ pub(super) fn list(spec: &Spec, listings: &Listings) -> Observed<Stored> {
     Ok(Stored {
         archive: restorable_span(spec, current, &host, now),
         loss,
+        ca: current.and_then(ca_in_bucket),
     })
+}
+
+fn ca_in_bucket(store: &Incarnation) -> Option<String> {
+    let in_bucket = store.bases.iter().filter(|base| base.remote.is_some());
+    let mut backups = Vec::from_iter(in_bucket.map(|base| &base.meta));
+    backups.sort_by_key(|backup| backup.started());
+    backup::ca::with_present_ca(&backups).first()?.ca_fingerprint.clone()
+}
+
+/// The file with the CA's key, unless the bucket is known to have that CA.
+pub(super) fn ca_to_keep(spec: &Spec, listed: &Observed<Stored>) -> Option<String> {
+    let (dir, ca) = (CertDir::for_host(&spec.tls), pki::newest_ca(spec)?);
+    let is_in_bucket = listed.as_ref().is_ok_and(|stored| stored.ca.as_ref() == Some(&ca));
+    (dir.has_authority() && !is_in_bucket).then(|| dir.authority_path("ca.key").display().to_string())
 }
 
 fn loss(spec: &Spec, store: Option<Incarnation>, is_on_data_disk: bool, now: u64) -> DiskLoss {

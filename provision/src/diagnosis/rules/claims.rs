@@ -341,7 +341,10 @@ impl Situation {
                 "if it has a new address, give the applications their files again after",
                 Step::APPLY,
             );
-        let (cause, effect) = ("the address in the applications' files is gone", "they cannot connect");
+        let (cause, effect) = (
+            "the address that the applications were given is gone",
+            "they cannot connect",
+        );
         Some(Finding::on(&member.name, State::AccessDiffers, cause, effect, remedy).detail(address))
     }
 

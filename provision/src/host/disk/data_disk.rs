@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use provision_base::subprocess::Subprocess;
 use serde_json::json;
 
+use super::data_content::lock_mounting;
 use super::partition::grow_partition;
 use super::{data_move, instance_disk};
 use crate::command::{CommandError, Hint, shell_command};
@@ -226,6 +227,7 @@ pub(super) fn is_mount_point(dir: &Path) -> bool {
 pub(super) fn mount(spec: &Spec, disk: &DataDisk) -> Result<(), CommandError> {
     let (name, text) = data_mount(spec, disk)?;
     let unit = Path::new(paths::UNIT_DIR).join(&name);
+    let _lock = lock_mounting()?;
     replace_file(&unit, text.as_bytes(), Ownership::current_user(0o644))?;
     systemd::reload()?;
     systemd::control().args(["start", &name]).run()?;

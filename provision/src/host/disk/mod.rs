@@ -1,6 +1,7 @@
 //! The host's disks: their devices, mounts and free space, and the dedicated data disk.
 
 pub(crate) mod backup_place;
+pub(super) mod data_content;
 pub(super) mod data_disk;
 pub(super) mod data_move;
 pub(crate) mod data_origin;

@@ -17,13 +17,14 @@ use crate::host::{HostError, file_error, parent_dir};
 use crate::paths;
 
 // The patterns are globs with `*` and `?`. The package's postrm has those of the data and the backups too.
-const DATA: &str = "member *.removed-* restored *restoring* fixtures create-store ca-copy.json .*.provision-new";
+const DATA: &str =
+    "member *.removed-* restored *restoring* fixtures create-store enable-auth ca-copy.json .*.provision-new";
 const WAL: &str = "????????????????-????????????????.wal ????????????????-????????????????.wal.broken 0.tmp 1.tmp \
                    wal.removed-* removed-????????T??????Z restored *restoring*";
 const BACKUPS: &str = "holdfast-????????T??????Z-r* log ahead trial*.scratch before-recovery-* before-upgrade-from-* \
                        given-up-*.db unfreed-* displaced.json .*.provision-new";
 const CERTIFICATES: &str = "ca.crt peer-ca.crt server.crt server.key peer.crt peer.key client.crt client.key \
-                            metrics.crt metrics.key *.crt.new *.key.new authority signer.json clock.json .*.provision-new";
+                            metrics.crt metrics.key *.crt.new *.key.new authority signer.json clock.json sealed-ca.json .*.provision-new";
 const APPLICATION: &str = "holdfast-client.json client.env ca.crt client.crt client.key reload-pending etcd \
                            apiserver-etcd-client.crt apiserver-etcd-client.key kubeadm-etcd.yaml .gitignore \
                            .*.provision-new";

@@ -38,7 +38,7 @@ pub(crate) fn set_aside(kind: DirKind, dir: &Path, seconds: u64) -> Result<Optio
     move_entries(&entries, aside_path(&dir.join(inner), seconds))
 }
 
-pub(in crate::host) fn aside_path(path: &Path, seconds: u64) -> PathBuf {
+pub(crate) fn aside_path(path: &Path, seconds: u64) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(format!("{SET_ASIDE_MARKER}{seconds}"));
     PathBuf::from(name)
@@ -46,7 +46,7 @@ pub(in crate::host) fn aside_path(path: &Path, seconds: u64) -> PathBuf {
 
 /// Moves them in their order into the new directory `to`. So the oldest segment of a log goes first. After an
 /// interruption only newer segments remain, and a server refuses to start with such a log.
-pub(in crate::host) fn move_entries(entries: &[PathBuf], to: PathBuf) -> Result<Option<PathBuf>, HostError> {
+pub(crate) fn move_entries(entries: &[PathBuf], to: PathBuf) -> Result<Option<PathBuf>, HostError> {
     let Some(first) = entries.first() else {
         return Ok(None);
     };

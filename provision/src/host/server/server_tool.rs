@@ -91,6 +91,8 @@ pub(crate) enum ExportWith<'a> {
     Nothing,
     /// Nothing, and no snapshot is written.
     PositionOnly,
+    /// Likewise, and the summary has the users.
+    Users,
     /// A directory with the archived segments that follow its log.
     Archive(&'a Path),
     /// A snapshot in place of its damaged database.
@@ -115,6 +117,30 @@ pub(crate) struct ExportSummary {
     pub(crate) other_voters: Vec<String>,
     /// The records that differ from their checksums.
     pub(crate) damage: Option<String>,
+    /// Only on request, and only if they are intact.
+    pub(crate) users: Option<AuthRecords>,
+}
+
+/// The users and roles of a database, with the hashes of their passwords. Only the server's tools decode the records.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct AuthRecords {
+    is_enabled: bool,
+    revision: u64,
+    pub(crate) users: BTreeMap<String, String>,
+    roles: BTreeMap<String, String>,
+}
+
+impl AuthRecords {
+    pub(crate) fn gives_same_access_as(&self, other: &AuthRecords) -> bool {
+        (self.is_enabled, &self.users, &self.roles) == (other.is_enabled, &other.users, &other.roles)
+    }
+}
+
+/// Omits the records.
+impl std::fmt::Debug for AuthRecords {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("AuthRecords").finish_non_exhaustive()
+    }
 }
 
 /// The inputs for a new data directory.
@@ -133,6 +159,8 @@ pub(crate) struct RestoreOptions<'a> {
     pub(crate) token: &'a str,
     /// The amount to add to the revision. The history below the new revision is then marked as compacted.
     pub(crate) bump: Option<u64>,
+    /// They replace those of the snapshot.
+    pub(crate) users: Option<&'a AuthRecords>,
 }
 
 /// The output of `holdfast snapshot replay`.
@@ -246,6 +274,11 @@ impl ServerTool {
     /// Like [`ServerTool::verify_snapshot`], but returns what the metadata of a new backup records.
     pub(crate) fn digest_snapshot(&self, file: &Path, timeout: Duration) -> Result<SnapshotDigests, ToolError> {
         self.json(&["snapshot", "verify", "--hashes"], file, timeout)
+    }
+
+    /// The users and roles of a database file or backup.
+    pub(crate) fn users(&self, file: &Path, timeout: Duration) -> Result<AuthRecords, ToolError> {
+        self.json(&["snapshot", "status", "--users"], file, timeout)
     }
 
     /// Hashes the keys of a database file or backup, up to the given revision or else up to the newest revision.
@@ -455,9 +488,10 @@ impl ServerTool {
             .args(["snapshot", "export", "--data-dir"])
             .arg(data_dir)
             .args(matches!(with, ExportWith::NoLog(_)).then_some("--without-wal"))
-            .args(matches!(with, ExportWith::PositionOnly).then_some("--position-only"));
+            .args(matches!(with, ExportWith::PositionOnly | ExportWith::Users).then_some("--position-only"))
+            .args(matches!(with, ExportWith::Users).then_some("--users"));
         let addition = match with {
-            ExportWith::Nothing | ExportWith::PositionOnly | ExportWith::NoLog(None) => None,
+            ExportWith::Nothing | ExportWith::PositionOnly | ExportWith::Users | ExportWith::NoLog(None) => None,
             ExportWith::Archive(dir) | ExportWith::NoLog(Some(dir)) => Some(("--log", dir)),
             ExportWith::Database(file) => Some(("--database", file)),
         };
@@ -506,6 +540,11 @@ impl ServerTool {
                 .arg("--bump-revision")
                 .arg(bump.to_string())
                 .arg("--mark-compacted");
+        }
+        if let Some(users) = rebuild.users {
+            child = child
+                .arg("--users")
+                .input(serde_json::to_vec(users).expect("strings serialize"));
         }
         child.run()?;
         Ok(())

@@ -13,13 +13,13 @@ use serde_json::json;
 
 use super::restart::SERVE_TIMEOUT;
 use crate::backup::commands;
-use crate::checks::has_data;
 use crate::client::{LockHolder, MemberAddress, MemberClient, inspect_cluster};
 use crate::command::confirm::finish_plan_only;
 use crate::command::{CommandError, Hint, rerun, shell_command};
 use crate::config::{Spec, TimeSpan};
 use crate::desired::{ARCHIVE_UNIT, PKI_UNIT};
 use crate::exit_code::Exit;
+use crate::host::has_data;
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
 use crate::host::{
     Host, HostError, PreviousServer, RealHost, ServerBinary, UnitAction, remove_binaries_except, systemd,

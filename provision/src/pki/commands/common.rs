@@ -4,6 +4,8 @@ use std::path::Path;
 
 use serde_json::json;
 
+use crate::config::Spec;
+use crate::host::systemd;
 use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::pki::IssuedCertificate;
@@ -22,5 +24,16 @@ pub(super) fn show_issued(made: &[IssuedCertificate], output: &Output) {
         let text = format!("{} is valid until {until} ({})", made.role, made.why);
         let facts = json!({ "role": made.role.name(), "not_after": made.not_after });
         output.log(StepStatus::Changed, PHASE, &text, facts);
+    }
+}
+
+/// Takes a change to the bucket, where it outlives the hosts.
+pub(crate) fn start_backup(spec: &Spec, change: &str, output: &Output) {
+    if !spec.backup.enabled || spec.backup.remote.is_none() {
+        return;
+    }
+    let unit = systemd::control().args(["start", "--no-block", "holdfast-backup.service"]);
+    if let Err(error) = unit.run() {
+        output.progress(&format!("Only the next backup takes {change} to the bucket: {error}"));
     }
 }

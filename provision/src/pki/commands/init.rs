@@ -9,7 +9,7 @@ use crate::invocation::arguments::GlobalArguments;
 use crate::invocation::prepare::lock_host;
 use crate::output::Output;
 use crate::pki::results::InitializedCa;
-use crate::pki::{self, CertDir, ReadRecordedCa};
+use crate::pki::{self, CaCopy, CertDir, ReadRecordedCa};
 
 pub(super) fn run(
     global: &GlobalArguments,
@@ -20,11 +20,12 @@ pub(super) fn run(
     let _lock = lock_host(global)?;
     guard::refuse_any(pki::replacement_of_ca(spec, read_recorded).as_slice())?;
     let cert_dir = CertDir::for_host(&spec.tls);
-    let is_new_ca = !cert_dir.has_authority();
+    let is_new_ca = !cert_dir.has_authority() && CaCopy::to_take(&cert_dir, spec)?.is_none();
     let now = clock::unix_seconds();
     pki::ensure_ca(&cert_dir, spec, now)?;
     let made = pki::issue_missing(&cert_dir, spec, &pki::host_name(), now)?;
     let authority = cert_dir.authority()?;
+    CaCopy::update_or_warn(spec, output);
     show_issued(&made, output);
     output.result(InitializedCa {
         founded: is_new_ca,

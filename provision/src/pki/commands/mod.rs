@@ -1,6 +1,6 @@
 //! `provision pki`: the cluster's own certificates.
 
-mod common;
+pub(crate) mod common;
 mod init;
 pub(crate) mod issue;
 mod join;

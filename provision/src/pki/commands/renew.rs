@@ -8,17 +8,18 @@ use serde_json::json;
 use super::common::{PHASE, show_issued};
 use super::sharing;
 use crate::client::contact::own_peer;
-use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::{Cluster, LeafRole, Spec};
+use crate::config::{Cluster, LeafRole, Spec, TlsMode};
 use crate::exit_code::Exit;
 use crate::host::clock::sync::{ClockSync, clock_sync};
+use crate::host::files::lock;
 use crate::host::network::addresses::missing_address;
 use crate::invocation::arguments::GlobalArguments;
 use crate::invocation::prepare::lock_host;
 use crate::output::{Output, StepStatus};
 use crate::pki::results::RenewedCertificates;
-use crate::pki::{self, CertDir, KeyPolicy, TokenStore};
+use crate::pki::{self, CaCopy, CertDir, KeyPolicy, TokenStore, own_applications};
+use crate::{clock, paths};
 
 #[derive(Debug, Args)]
 pub(crate) struct RenewArguments {
@@ -64,6 +65,7 @@ pub(super) fn run(
     // The time is confirmed even if the signer refuses expired certificates, so that `status` then blames those.
     let confirmed = arguments.all.then(|| pki::confirm_clock(&cert_dir, now));
     delete_expired_tokens(&cert_dir, spec, now, output);
+    update_copies(&cert_dir, spec, output);
     let made = made?;
     confirmed.transpose()?;
     show_issued(&made, output);
@@ -77,7 +79,17 @@ pub(super) fn run(
     Ok(Exit::Done)
 }
 
-/// A failure is only a warning, because the unit renews the certificates of applications only after a success.
+/// The copies of the CA, and of the applications' files. No running client depends on them, so a failure is only a warning.
+fn update_copies(cert_dir: &CertDir, spec: &Spec, output: &Output) {
+    CaCopy::update_or_warn(spec, output);
+    let errors = own_applications::refresh(cert_dir, spec, clock::unix_seconds());
+    for error in errors.unwrap_or_else(|error| vec![error]) {
+        let text = format!("the files of an application are not current: {error}");
+        output.log(StepStatus::Warning, PHASE, &text, json!({}));
+    }
+}
+
+/// A failure is only a warning, because the certificates matter more.
 fn delete_expired_tokens(cert_dir: &CertDir, spec: &Spec, now: u64, output: &Output) {
     let clock = pki::read_clock(cert_dir, &spec.tls, now);
     if let Err(error) = TokenStore::delete_expired(cert_dir, clock, || clock_sync() == ClockSync::Synchronised) {
@@ -137,14 +149,16 @@ pub(super) fn finish_renewal(global: &GlobalArguments, spec: &Spec, output: &Out
     }
 
     // A command that holds the lock is the one that starts the server, and has seen to the certificates.
-    if can_replace_unusable(spec)
+    if spec.tls.mode != TlsMode::ClusterCa || lock::is_held(paths::HOST_LOCK.as_ref()) {
+        return Ok(Exit::Done);
+    }
+    if (can_replace_unusable(spec) || CaCopy::to_take(&cert_dir, spec)?.is_some())
         && let Ok(_lock) = lock_host(global)
     {
-        show_issued(
-            &pki::renew(&cert_dir, spec, &pki::host_name(), clock::unix_seconds())?,
-            output,
-        );
+        let made = pki::renew(&cert_dir, spec, &pki::host_name(), clock::unix_seconds())?;
+        show_issued(&made, output);
     }
+    update_copies(&cert_dir, spec, output);
     Ok(Exit::Done)
 }
 

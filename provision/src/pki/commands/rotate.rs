@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::common::PHASE;
+use super::common::{PHASE, start_backup};
 use super::sharing;
 use crate::client::{MemberAddress, MemberClient, acquire_lock_unless_full};
 use crate::clock;
@@ -77,7 +77,7 @@ pub(super) fn run(
     let bar = output.bar(PHASE);
     loop {
         let progress = pki::advance_rotation(&cert_dir, spec, &host, clock::unix_seconds())?;
-        pki::CaCopy::update(spec)?;
+        pki::CaCopy::update(spec, output)?;
         match progress {
             RotationProgress::Reached(phase) => {
                 bar.clear();
@@ -89,7 +89,11 @@ pub(super) fn run(
                 bar.clear();
                 output.result(RotationResult::COMPLETE);
                 output.line("The members now trust only the new CA.");
-                output.line("Clients need new files, from provision deploy or provision pki issue.");
+                let command = if spec.clients.is_empty() { "deploy" } else { "apply" };
+                output.line(&format!(
+                    "Clients need new files, from provision {command} or provision pki issue."
+                ));
+                start_backup(spec, "the new CA", output);
                 return Ok(Exit::Done);
             }
             RotationProgress::Waiting { phase, pending } if clock::now() >= deadline => {

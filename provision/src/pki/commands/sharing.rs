@@ -14,7 +14,7 @@ use crate::host::RealHost;
 use crate::host::facts::recorded_state;
 use crate::host::records::deployed;
 use crate::output::{Output, StepStatus};
-use crate::pki::{self, CertDir, CopyChange, PkiError, Shares};
+use crate::pki::{self, CaCopy, CertDir, CopyChange, PkiError, Shares};
 
 /// How long a new member tries to get the key. The member of the host that has it may start a little later.
 pub(crate) const NEW_MEMBER_WAIT: Duration = Duration::from_secs(20);
@@ -32,7 +32,11 @@ pub(super) fn fetch(dir: &CertDir, spec: &Spec) -> Result<Shares, PkiError> {
 /// The caller holds the host's lock.
 pub(super) fn adopt(dir: &CertDir, spec: &Spec, shares: &Shares, output: &Output) -> Result<(), PkiError> {
     let had_key = dir.has_usable_authority();
-    let (status, text) = match shares.adopt(dir)? {
+    let change = shares.adopt(dir)?;
+    if change == Some(CopyChange::Deleted) {
+        CaCopy::remove_all(spec)?;
+    }
+    let (status, text) = match change {
         Some(CopyChange::Received) if had_key => (StepStatus::Changed, "followed the replacement of the CA".to_owned()),
         Some(CopyChange::Received) => {
             start_signing(spec, output);
@@ -42,6 +46,14 @@ pub(super) fn adopt(dir: &CertDir, spec: &Spec, shares: &Shares, output: &Output
             StepStatus::Changed,
             "deleted the CA's key, because this host is no longer a member".to_owned(),
         ),
+        None if !had_key && CaCopy::to_take(dir, spec)?.is_some() => {
+            CaCopy::take(dir, spec)?;
+            start_signing(spec, output);
+            (
+                StepStatus::Changed,
+                "took the CA's key from its copy in the data directory".to_owned(),
+            )
+        }
         None if had_key || shares.errors.is_empty() => return Ok(()),
         None => (
             StepStatus::Warning,

@@ -6,9 +6,10 @@ pub(super) mod stored;
 
 use provision_base::text::list_words;
 
-use self::requests::{Access, ProbeMembers, ReadAhead, ReadData, WatchArchive};
+use self::requests::{Access, ProbeMembers, ReadAhead, ReadData, ReadUsers, WatchArchive};
 use self::stored::Wanted;
 use super::decision::{Decision, Stored, Way};
+use super::host::users::{NewestUsers, UserSearch};
 use super::liveness::{ArchiveActivity, Contact, Watch};
 use super::pipeline::{self, Target};
 use super::plan::{Action, Plan, Step};
@@ -55,6 +56,7 @@ struct Cluster<'a> {
     task: &'a Task,
     run: Run,
     hosts: Vec<Host>,
+    users: Option<NewestUsers>,
 }
 
 pub(super) fn run(context: &Context<'_>, run: Run, request: Request, task: &Task) -> Result<Exit, CommandError> {
@@ -98,6 +100,7 @@ fn begin_or_resume(
         task,
         run,
         hosts,
+        users: None,
     };
     pipeline::run(&mut cluster, request, context.output)
 }
@@ -354,6 +357,40 @@ impl Target for Cluster<'_> {
 
     fn accept(&mut self, consents: &[Consent]) {
         self.run.intent.consents = consents.to_vec();
+    }
+
+    /// The members come first, because no stored data needs to be fetched that one of them has.
+    fn read_users(&mut self, decision: &Decision) -> Result<(), CommandError> {
+        let is_readable = |host: &&Host| host.present.is_some() && !was_given_up(host, &self.hosts);
+        let hosts = || self.hosts.iter().filter(is_readable);
+        let search = |host: &Host, found, includes_stored| {
+            let request = ReadUsers(UserSearch {
+                restored: decision.newest.source.clone(),
+                found,
+                includes_stored,
+            });
+            self.query(host.name(), &request, "reading the users")
+                .map_err(keeping_refusal)
+        };
+
+        let (chosen, is_older) = (
+            self.host(&decision.newest.host),
+            self.request.goal != Goal::RestoreLatest,
+        );
+        let mut found = None;
+        for host in hosts().filter(|host| host.state.has_data && *host != chosen) {
+            found = search(host, found, false)?;
+        }
+        found = search(chosen, found, is_older)?;
+
+        // Without a bucket, each host has backups and an archive of its own.
+        if is_older && chosen.spec().backup.remote.is_none() {
+            for host in hosts().filter(|host| !host.state.has_data && *host != chosen && host.has_backups()) {
+                found = search(host, found, true)?;
+            }
+        }
+        self.users = found;
+        Ok(())
     }
 
     fn execute(&mut self, step: &Step, decision: &Decision) -> Result<(), CommandError> {

@@ -15,6 +15,7 @@ use crate::recovery::host::rebuild::{LocationArguments, Rebuild};
 use crate::recovery::host::selection::SourceArguments;
 use crate::recovery::host::stored::RestorePreview;
 use crate::recovery::host::units::{self, Locks};
+use crate::recovery::host::users::{NewestUsers, UserSearch};
 use crate::recovery::liveness::{ArchiveActivity, Contact, Watch};
 use crate::recovery::{pipeline, request};
 use crate::remote::request::{Request, requests, require_exit, result_of};
@@ -26,6 +27,7 @@ requests![
     ProbeMembers,
     WatchArchive,
     PreviewRestore,
+    ReadUsers,
     RecoveryStep
 ];
 
@@ -59,8 +61,7 @@ fn on_member<T>(
         Access::Full => {
             locks.take(global, &rebuild)?;
             if units::is_new_host(&rebuild) {
-                units::set_up(global, output)?;
-                locks.take(global, &rebuild)?;
+                locks.set_up(global, &rebuild)?;
             }
         }
     }
@@ -94,6 +95,23 @@ impl Request for ReadAhead {
     fn serve(self, global: &GlobalArguments, output: &Output) -> Result<Source, CommandError> {
         on_member(global, Access::ReadOnly, output, |rebuild| {
             Ok(rebuild.read_ahead(Some(self.0))?.0)
+        })
+    }
+}
+
+/// The member has stopped.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadUsers(pub(super) UserSearch);
+
+impl Request for ReadUsers {
+    type Response = Option<NewestUsers>;
+
+    fn serve(self, global: &GlobalArguments, output: &Output) -> Result<Self::Response, CommandError> {
+        on_member(global, Access::Full, output, |rebuild| {
+            let reachable = self.0.includes_stored.then(|| rebuild.without_failing_bucket().0);
+            let mut local = rebuild.spec.clone();
+            local.backup.remote = None;
+            rebuild.newest_users(self.0, &reachable.unwrap_or(local), None)
         })
     }
 }
@@ -136,6 +154,7 @@ impl Request for WatchArchive {
 pub(super) struct Restore {
     pub(super) source: SourceArguments,
     pub(super) consents: Vec<Consent>,
+    pub(super) users: Option<NewestUsers>,
 }
 
 impl Restore {
@@ -157,6 +176,7 @@ impl Restore {
         // The pipeline takes the locks itself.
         on_member(global, Access::None, output, |rebuild| {
             let mut host = ThisHost::new(global, &request, rebuild, Some(&self.source));
+            (host.is_step_of_cluster, host.users) = (true, self.users);
             pipeline::run(&mut host, &request, output)
         })
     }
@@ -190,6 +210,7 @@ pub(super) enum RecoveryStep {
     Rebuild {
         data: RebuildData,
         revision: u64,
+        users: Option<NewestUsers>,
         discards_revocations: bool,
     },
     /// Continues alone, with stored data.
@@ -241,6 +262,7 @@ impl Request for RecoveryStep {
             RecoveryStep::Rebuild {
                 data,
                 revision,
+                users,
                 discards_revocations,
             } => on_member(global, Access::Full, output, |rebuild| {
                 rebuild.probe_members(&[], None)?;
@@ -250,7 +272,9 @@ impl Request for RecoveryStep {
                     RebuildData::Member => rebuild.read(Reading::Member, None)?,
                     RebuildData::Ahead(serving) => rebuild.read_ahead(Some(serving))?.1,
                 };
-                rebuild.install(data, revision, discards_revocations).map(drop)
+                rebuild
+                    .install(data, revision, users.as_ref(), discards_revocations)
+                    .map(drop)
             }),
             // The operator's machine lets the other hosts join, and then judges the health of the result.
             RecoveryStep::Restore { restore, confirmation } => require_exit(

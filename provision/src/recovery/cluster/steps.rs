@@ -147,6 +147,7 @@ impl Cluster<'_> {
                 Data::Newest | Data::Stored => RebuildData::Newest(decision.comparison.wanted),
             },
             revision: decision.newest.source.position.revision,
+            users: self.users.clone(),
             discards_revocations: self.request.discards(REVOCATIONS),
         }
     }

@@ -66,7 +66,11 @@ impl Cluster<'_> {
             .iter()
             .filter(|it| matches!(it, Consent::Discard(_)));
         let consents = stopped.chain(given.cloned()).collect();
-        Restore { source, consents }
+        Restore {
+            source,
+            consents,
+            users: self.users.clone(),
+        }
     }
 
     /// Each host may have backups of its own, but those that never were members see the same.

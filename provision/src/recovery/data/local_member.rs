@@ -17,6 +17,7 @@ use crate::invocation::arguments::GlobalArguments;
 use crate::invocation::prepare::lock_host;
 use crate::paths::SERVER_UNIT;
 use crate::recovery::data::NewMember;
+use crate::setup::execute::request_authentication;
 
 /// How long the server may take to read its new data.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -206,12 +207,14 @@ impl<'a> LocalMember<'a> {
     }
 
     /// Records the IDs of the new cluster. Otherwise `bootstrap` would take the data for that of a foreign cluster,
-    /// because the other configured members have not joined yet.
-    pub(crate) fn record(&self, new: &NewMember<'_>) -> Result<(), CommandError> {
+    /// because the other configured members have not joined yet. With `may_be_open`, the server enables authentication
+    /// before it serves.
+    pub(crate) fn record(&self, new: &NewMember<'_>, may_be_open: bool) -> Result<(), CommandError> {
         if !self.has_service() {
             return Ok(());
         }
         let mut host = RealHost::open(None)?;
+        request_authentication(&mut host, &self.data_dir().to_string_lossy(), may_be_open)?;
         let mut state = recorded_state(&host)?;
         state.has_had_store = Some(true);
         let former = state.cluster.take().filter(|record| !record.is_single);

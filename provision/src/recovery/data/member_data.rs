@@ -10,6 +10,7 @@ use crate::command::CommandError;
 use crate::config::{ByteSize, ClusterId, MemberId, cluster_id_from_flags};
 use crate::desired::DirKind;
 use crate::desired::space::{DATABASE_STEP, FileSystem};
+use crate::host::server::server_tool::AuthRecords;
 use crate::host::{MemberDirs, RestoreOptions, ServerTool, chown_like, exchange, file_error, sync_parent, tree_bytes};
 
 /// Directory of the member's data, inside the data directory.
@@ -32,6 +33,8 @@ pub(crate) struct NewMember<'a> {
     pub(crate) advertised: &'a str,
     pub(crate) token: &'a str,
     pub(crate) bump: Option<u64>,
+    /// They replace those of the backup.
+    pub(crate) users: Option<&'a AuthRecords>,
 }
 
 impl NewMember<'_> {
@@ -108,6 +111,7 @@ pub(crate) fn restore_from_backup(
             advertised: new.advertised,
             token: new.token,
             bump: new.bump,
+            users: new.users,
         },
         deadline.remaining(),
     )
@@ -208,6 +212,7 @@ mod tests {
             advertised: "http://127.0.0.1:2380",
             token: "token",
             bump: None,
+            users: None,
         };
 
         let restored = restore_from_backup(

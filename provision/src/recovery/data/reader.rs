@@ -12,7 +12,7 @@ use crate::clock::Deadline;
 use crate::command::{CommandError, Failure};
 use crate::config::{ByteSize, ClusterId, StoragePrefix};
 use crate::host::records::state_file;
-use crate::host::server::server_tool::{ExportSummary, ExportWith};
+use crate::host::server::server_tool::{AuthRecords, ExportSummary, ExportWith};
 use crate::host::{LogSources, MemberDirs, file_error, server_damage, tree_bytes};
 use crate::recovery::data::local_member::LocalMember;
 use crate::survey::search::{self, ARCHIVE, FailedPart, ReadError, SourceReader};
@@ -42,19 +42,20 @@ pub(crate) struct HostReader<'a> {
 }
 
 impl<'a> HostReader<'a> {
+    /// Replaces the directory `scratch`.
     pub(crate) fn new(
+        scratch: PathBuf,
         recovery: &'a Recovery<'a>,
         member: &'a LocalMember<'a>,
         selection: BackupSelection<'a>,
         deadline: Deadline,
     ) -> Result<HostReader<'a>, BackupError> {
-        let path = recovery.scratch();
         Ok(HostReader {
             recovery,
             member,
             selection,
             deadline,
-            scratch: ScratchDir::create(path, ByteSize::from_bytes(0))?,
+            scratch: ScratchDir::create(scratch, ByteSize::from_bytes(0))?,
             newest: None,
             backup_error: None,
             other_history: None,
@@ -121,6 +122,15 @@ impl<'a> HostReader<'a> {
             Err(error) => survey
                 .unread
                 .push(Unread::member(UnreadKind::Member, error.with_advice())),
+        }
+    }
+
+    /// The users of the stopped member, at the end of its log. `None` if its data is damaged.
+    pub(crate) fn read_users(&mut self) -> Result<Option<(Source, AuthRecords)>, BackupError> {
+        match self.read_member_alone(ExportWith::Users) {
+            Ok((source, summary)) => Ok(summary.users.map(|users| (source, users))),
+            Err(BackupError::Tool(error)) if error.is_corruption() => Ok(None),
+            Err(error) => Err(error),
         }
     }
 
@@ -250,7 +260,7 @@ impl<'a> HostReader<'a> {
             position: source.position,
             keys,
             base,
-            _scratch: Some(self.scratch),
+            scratch: Some(self.scratch),
         })
     }
 
@@ -316,7 +326,11 @@ impl<'a> HostReader<'a> {
 
     fn export(&mut self, attempt: &ScratchDir, with: ExportWith<'_>) -> Result<(Source, ExportSummary), BackupError> {
         let dirs = self.member.dirs();
-        require_space_to_read(dirs, self.recovery.repository.directory)?;
+
+        // The users of a stopped member are usually read in place, so a full disk does not hold a restore up.
+        if !matches!(with, ExportWith::Users) {
+            require_space_to_read(dirs, self.recovery.repository.directory)?;
+        }
 
         let bar = self.recovery.output.bar(PHASE);
         bar.message("reading the member's data");
@@ -338,7 +352,7 @@ impl<'a> HostReader<'a> {
         let cluster = summary.cluster_id.unwrap_or_else(|| self.recorded_cluster());
         let mut source = Source::member(self.origin(cluster), position);
         match with {
-            ExportWith::PositionOnly => return Ok((source, summary)),
+            ExportWith::PositionOnly | ExportWith::Users => return Ok((source, summary)),
             ExportWith::Nothing => {}
             ExportWith::NoLog(None) => {
                 (source.kind, source.description) = (SourceKind::MemberAndArchive, DATABASE.to_owned());

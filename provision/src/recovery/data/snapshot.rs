@@ -22,7 +22,7 @@ pub(crate) struct SelectedSnapshot {
     /// The backup that the snapshot is, or was built from.
     pub(crate) base: Option<BackupMeta>,
     /// The scratch directory that holds the snapshot, if it was fetched.
-    pub(crate) _scratch: Option<ScratchDir>,
+    pub(crate) scratch: Option<ScratchDir>,
 }
 
 impl SelectedSnapshot {

@@ -1,4 +1,5 @@
-//! Gives restored data the users that are in force, so that no revoked application returns with an older backup.
+//! Gives restored data the applications that are in force. The host knows of a revocation even if no data with it has
+//! survived; [`super::users`] takes the users from such data.
 
 use std::path::Path;
 use std::time::Duration;
@@ -6,10 +7,8 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::rebuild::Rebuild;
-use crate::applications::{WantedAccess, recorded_on_host, restored, single_host};
-use crate::backup::catalog::Incarnation;
+use crate::applications::{WantedAccess, restored, single_host};
 use crate::backup::drill::{STARTUP_TIMEOUT, wait_for_leadership};
-use crate::backup::replay::Recovery;
 use crate::backup::scratch_member::{ScratchMember, ScratchOptions};
 use crate::client::access::AccessChange;
 use crate::client::{MemberAddress, MemberClient};
@@ -22,7 +21,6 @@ use crate::deploy::observe::RecoveryRecord;
 use crate::host::MemberDirs;
 use crate::host::records::state_file;
 use crate::output::StepStatus;
-use crate::pki::{self, RevokedUsers};
 use crate::recovery::request::REVOCATIONS;
 use crate::setup::observe::status_with_leader;
 
@@ -47,39 +45,14 @@ pub(super) fn require_known(rebuild: &Rebuild<'_>, has_consent: bool) -> Result<
     Ok(())
 }
 
-/// The revocations that the backups have for the certificates of this host's CAs. A host that has a list of its
-/// applications knows them itself.
-pub(super) fn saved_revocations(
-    rebuild: &Rebuild<'_>,
-    recovery: &Recovery<'_>,
-    has_consent: bool,
-) -> Result<RevokedUsers, CommandError> {
-    let cas = pki::trusted_cas(rebuild.spec);
-    let has_own_list = recorded_on_host(rebuild.spec).is_ok_and(|recorded| !recorded.validities.is_empty());
-    if cas.is_empty() || has_own_list {
-        return Ok(RevokedUsers::default());
-    }
-    let stores = match recovery.repository.incarnations() {
-        Ok(stores) => stores,
-        Err(_) if has_consent => Vec::new(),
-        Err(error) => return Err(refusal(&error.into())),
-    };
-    let metas = stores.iter().flat_map(Incarnation::all_metas);
-    let of_same_ca = metas.filter(|meta| meta.ca_fingerprint.as_ref().is_some_and(|ca| cas.contains(ca)));
-    Ok(RevokedUsers(
-        of_same_ca.flat_map(|meta| meta.revoked_users.0.clone()).collect(),
-    ))
-}
-
 /// Runs the data in a private server, so that the member never serves the users of the backup. Returns whether the data
 /// has the users in force, which only `has_consent` lets it lack.
 pub(super) fn update_before_start(
     rebuild: &Rebuild<'_>,
     restored: MemberDirs<'_>,
-    saved: &RevokedUsers,
     has_consent: bool,
 ) -> Result<bool, CommandError> {
-    let updated = update(rebuild, saved, |wanted| {
+    let updated = update(rebuild, |wanted| {
         let mut server = ScratchMember::start(&ScratchOptions {
             tool: &rebuild.tool,
             dirs: restored,
@@ -97,14 +70,14 @@ pub(super) fn update_before_start(
 }
 
 /// For a restore on several hosts, whose data can change only through their log, and as a second attempt.
-pub(super) fn update_after_start(rebuild: &Rebuild<'_>, saved: &RevokedUsers) -> Result<(), CommandError> {
+pub(super) fn update_after_start(rebuild: &Rebuild<'_>) -> Result<(), CommandError> {
     let spec = rebuild.spec;
     let warn = |text: &str| {
         rebuild
             .output
             .log(StepStatus::Warning, single_host::PHASE, text, json!({}));
     };
-    let updated = update(rebuild, saved, |wanted| {
+    let updated = update(rebuild, |wanted| {
         if clock::wait_for(ELECTION_TIMEOUT, || status_with_leader(spec)).is_some() {
             return restored::update_access(&MemberClient::connect(&MemberAddress::local(spec))?, spec, wanted);
         }
@@ -125,16 +98,11 @@ pub(super) fn update_after_start(rebuild: &Rebuild<'_>, saved: &RevokedUsers) ->
 
 fn update(
     rebuild: &Rebuild<'_>,
-    saved: &RevokedUsers,
     execute: impl FnOnce(Option<&WantedAccess>) -> Result<Vec<AccessChange>, CommandError>,
 ) -> Result<(), CommandError> {
     let changes = match access_in_force(rebuild.spec)? {
         None if !rebuild.spec.requires_users() => Vec::new(),
-        None => execute(None)?,
-        Some(mut wanted) => {
-            wanted.revoked.0.extend(saved.0.iter().cloned());
-            execute(Some(&wanted))?
-        }
+        wanted => execute(wanted.as_ref())?,
     };
     for change in changes {
         rebuild
@@ -145,13 +113,13 @@ fn update(
 }
 
 /// The hint is no command, because this may run for a request from another machine.
-fn refusal(error: &CommandError) -> CommandError {
+pub(super) fn refusal(error: &CommandError) -> CommandError {
     let cause = format!("no data was replaced, because {RISK}: {}", error.cause());
     let consent = Consent::Discard(REVOCATIONS.to_owned());
     CommandError::refused(cause)
         .with_hints(error.hints().iter().cloned())
         .hint(Hint::text(format!(
-            "to serve the data even if revoked applications get their access back, add {consent}"
+            "to serve the data even if removed users get their access back, add {consent}"
         )))
 }
 

@@ -2,6 +2,7 @@
 
 mod access;
 mod archive_watch;
+mod authority;
 mod given_up;
 mod peers;
 pub(super) mod rebuild;
@@ -9,12 +10,15 @@ pub(super) mod selection;
 pub(super) mod stored;
 mod survey;
 pub(super) mod units;
+pub(super) mod users;
 
+use self::authority::CaChange;
 use self::rebuild::{Rebuild, Rebuilt};
 use self::selection::SourceArguments;
 use self::stored::RestorePreview;
 use self::survey::HostData;
 use self::units::Locks;
+use self::users::{NewestUsers, UserSearch};
 use super::decision::{Data, Decision, Stored, Way};
 use super::liveness::{ArchiveActivity, Contact, Watch};
 use super::pipeline::Target;
@@ -30,7 +34,6 @@ use crate::diagnosis::{Condition, Diagnosis, Member, Observer, Scope, Situation,
 use crate::exit_code::Exit;
 use crate::invocation::arguments::GlobalArguments;
 use crate::invocation::prepare::{WhenMissing, configuration};
-use crate::pki;
 use crate::survey::{Comparison, Position, Reading, Source};
 
 pub(super) struct ThisHost<'a> {
@@ -44,6 +47,10 @@ pub(super) struct ThisHost<'a> {
     preview: Option<RestorePreview>,
     /// Why a restore cannot run. The run then only verifies the named data, and ends with this.
     pub(super) refusal: Option<CommandError>,
+    /// Whether this is a step of a run on all hosts of a cluster's file. That run decides about the CA and the users.
+    pub(super) is_step_of_cluster: bool,
+    pub(super) users: Option<NewestUsers>,
+    ca: Option<CaChange>,
     rebuilt: Option<Rebuilt>,
     /// Dropped before the locks, which protect its files.
     data: Option<HostData>,
@@ -65,6 +72,9 @@ impl<'a> ThisHost<'a> {
             own: None,
             preview: None,
             refusal: None,
+            is_step_of_cluster: false,
+            users: None,
+            ca: None,
             rebuilt: None,
             data: None,
             locks: Locks::default(),
@@ -128,7 +138,11 @@ impl<'a> ThisHost<'a> {
         let had_others = self.rebuild.is_alone() && self.rebuild.had_other_members();
         let data = self.chosen_data(decision)?;
         let agreed = decision.newest.source.position.revision;
-        self.rebuilt = Some(self.rebuild.install(data, agreed, self.request.discards(REVOCATIONS))?);
+        self.rebuilt =
+            Some(
+                self.rebuild
+                    .install(data, agreed, self.users.as_ref(), self.request.discards(REVOCATIONS))?,
+            );
         if had_others {
             self.rebuild.output.progress(
                 "Do not start the other members with their old data: they would form a second cluster. On each of their \
@@ -196,7 +210,7 @@ impl Target for ThisHost<'_> {
     }
 
     fn set_up(&mut self) -> Result<(), CommandError> {
-        units::set_up(self.global, self.rebuild.output)
+        self.locks.set_up(self.global, self.rebuild)
     }
 
     fn read(&mut self, reading: Reading) -> Result<Comparison, CommandError> {
@@ -255,6 +269,9 @@ impl Target for ThisHost<'_> {
             ));
         }
 
+        if !self.is_step_of_cluster {
+            self.ca = authority::plan(rebuild, self.request.goal, decision, plan);
+        }
         let source = &decision.newest.source;
         if let Some(step) = plan.step_mut(&Action::Rebuild) {
             access::require_known(rebuild, self.request.discards(REVOCATIONS))?;
@@ -265,7 +282,9 @@ impl Target for ThisHost<'_> {
                     &self.describe_custom_rebuild(source),
                 );
             }
-            plan.compare_ca(source, &pki::trusted_cas(rebuild.spec));
+            if let Some(trusted) = CaChange::trusted(self.ca.as_ref(), rebuild.spec) {
+                plan.compare_ca(source, &trusted);
+            }
         }
 
         // The units need a quorum, and use the host's own configuration. `deploy --restore` passes another one, and
@@ -298,10 +317,28 @@ impl Target for ThisHost<'_> {
         Ok(())
     }
 
+    fn read_users(&mut self, decision: &Decision) -> Result<(), CommandError> {
+        if self.is_step_of_cluster {
+            return Ok(());
+        }
+        let search = UserSearch {
+            restored: decision.newest.source.clone(),
+            found: None,
+            includes_stored: self.request.goal != Goal::RestoreLatest,
+        };
+
+        // The chosen snapshot is in the scratch directory.
+        let selected = self.data.as_ref().and_then(|data| data.snapshot.as_ref().ok());
+        let scratch = selected.and_then(|selected| Some(selected.scratch.as_ref()?.path().join("users")));
+        let reachable = self.data.as_ref().map_or(self.rebuild.spec, |data| &data.reachable);
+        self.users = self.rebuild.newest_users(search, reachable, scratch)?;
+        Ok(())
+    }
+
     fn execute(&mut self, step: &Step, decision: &Decision) -> Result<(), CommandError> {
         let rebuild = self.rebuild;
         match &step.action {
-            Action::SetUp => self.set_up()?,
+            Action::SetUp => self.ca.take().expect("the plan has this step").execute(rebuild)?,
             Action::Stop => rebuild.member.stop()?,
             Action::SaveMember => {
                 self.data = None;

@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::peers::{self, NewCluster};
 use super::survey::HostData;
+use super::users::NewestUsers;
 use super::{access, archive_watch};
 use crate::backup::BackupError;
 use crate::backup::catalog::{self, ANCESTOR_FILE, BUMP_MIN};
@@ -187,6 +188,7 @@ impl<'a> Rebuild<'a> {
         &self,
         data: HostData,
         agreed: u64,
+        users: Option<&NewestUsers>,
         discards_revocations: bool,
     ) -> Result<Rebuilt, CommandError> {
         access::require_known(self, discards_revocations)?;
@@ -198,7 +200,10 @@ impl<'a> Rebuild<'a> {
             return Err(CommandError::refused(cause).hint(Hint::text("no data was changed; run the command again")));
         }
 
-        let saved = access::saved_revocations(self, recovery, discards_revocations)?;
+        let other_users = users
+            .map(|users| self.compare_users(selected, users))
+            .transpose()?
+            .flatten();
         let bump = match self.bump {
             Some(bump) => bump,
             None => default_bump(
@@ -214,6 +219,7 @@ impl<'a> Rebuild<'a> {
             advertised: &self.own.advertised,
             token: &token,
             bump: (bump > 0).then_some(bump),
+            users: users.filter(|_| other_users.is_some()).map(|users| &users.records),
         };
 
         if let Err(error) = self.record_lineage(recovery, selected, &new) {
@@ -228,17 +234,20 @@ impl<'a> Rebuild<'a> {
         let data = self.replace_data(selected, &new, |restored| {
             // Several members must start from the same data.
             if needs_users && self.is_alone() {
-                needs_users = !access::update_before_start(self, restored, &saved, discards_revocations)?;
+                needs_users = !access::update_before_start(self, restored, discards_revocations)?;
             }
             Ok(())
         })?;
-        self.member.record(&new)?;
+        if let Some(text) = &other_users {
+            self.output.log(StepStatus::Changed, PHASE, text, json!({}));
+        }
+        self.member.record(&new, needs_users && self.spec.requires_users())?;
         commands::note_data_in_place();
         self.member.start(self.is_alone())?;
 
         // The data is in place, so the remaining steps must run.
         let failure = needs_users
-            .then(|| access::update_after_start(self, &saved))
+            .then(|| access::update_after_start(self))
             .and_then(Result::err);
         if let Some(error) = &failure {
             self.output

@@ -93,7 +93,7 @@ impl SourceArguments {
 
         let selected = match (&self.file, &self.at, &self.name) {
             _ if self.is_latest() => {
-                let mut reader = HostReader::new(recovery, &rebuild.member, selection, deadline)?;
+                let mut reader = HostReader::new(recovery.scratch(), recovery, &rebuild.member, selection, deadline)?;
                 reader.add_stored(survey)?;
                 reader.into_snapshot()?
             }
@@ -146,7 +146,7 @@ fn from_file(file: &Path, tool: &ServerTool, deadline: Deadline) -> Result<Selec
         position: Position::committed(0, 0, status.revision),
         keys: Some(status.pairs),
         base: None,
-        _scratch: None,
+        scratch: None,
     })
 }
 
@@ -159,7 +159,7 @@ fn from_backup(meta: &BackupMeta, snapshot: PathBuf, keys: u64) -> SelectedSnaps
         position: Position::committed(0, meta.log_index.unwrap_or_default().0, meta.revision),
         keys: Some(keys),
         base: Some(meta.clone()),
-        _scratch: None,
+        scratch: None,
     }
 }
 
@@ -195,7 +195,7 @@ fn at_time(
         position: Position::committed(replayed.term, replayed.index, replayed.revision),
         keys: Some(replayed.keys),
         base: Some(restored.base),
-        _scratch: Some(restored.scratch),
+        scratch: Some(restored.scratch),
     })
 }
 
@@ -219,7 +219,7 @@ fn named_backup(
             base.meta.name,
             base.meta.storage_prefix()
         ),
-        _scratch: Some(scratch),
+        scratch: Some(scratch),
         ..from_backup(&base.meta, snapshot, content.keys)
     })
 }

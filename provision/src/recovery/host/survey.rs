@@ -1,5 +1,7 @@
 //! Reads the data of this host: its member, its backups, the log archive and the bucket.
 
+use std::path::PathBuf;
+
 use super::rebuild::Rebuild;
 use crate::backup::ahead::{self, Ahead, Records, terms};
 use crate::backup::replay::{BackupSelection, Recovery};
@@ -24,7 +26,7 @@ pub(crate) struct HostData {
 
 impl Rebuild<'_> {
     /// The configuration, without its bucket if that fails. The survey then says why.
-    pub(super) fn without_failing_bucket(&self) -> (Spec, Survey) {
+    pub(crate) fn without_failing_bucket(&self) -> (Spec, Survey) {
         let (mut spec, mut survey) = (self.spec.clone(), Survey::default());
         if let Some(remote) = &spec.backup.remote
             && let Err(error) =
@@ -38,6 +40,16 @@ impl Rebuild<'_> {
 
     /// `cluster` is the one that the operator has named.
     pub(crate) fn read(&self, reading: Reading, cluster: Option<StoragePrefix>) -> Result<HostData, CommandError> {
+        self.read_in(None, reading, cluster)
+    }
+
+    /// `scratch` replaces the host's scratch directory, if that is in use.
+    pub(super) fn read_in(
+        &self,
+        scratch: Option<PathBuf>,
+        reading: Reading,
+        cluster: Option<StoragePrefix>,
+    ) -> Result<HostData, CommandError> {
         let is_member_only = matches!(reading, Reading::Position | Reading::Member);
         let (reachable, mut survey) = if is_member_only {
             let mut local = self.spec.clone();
@@ -56,7 +68,8 @@ impl Rebuild<'_> {
             ..BackupSelection::default()
         };
 
-        let mut reader = match HostReader::new(&recovery, &self.member, selection, self.deadline) {
+        let scratch = scratch.unwrap_or_else(|| recovery.scratch());
+        let mut reader = match HostReader::new(scratch, &recovery, &self.member, selection, self.deadline) {
             Ok(reader) => reader,
             // Even the scratch directory does not fit. The operator needs to know the whole amount.
             Err(error) if is_lack_of_space(&error.to_string()) => {
@@ -171,7 +184,13 @@ impl Rebuild<'_> {
             .ok_or_else(|| CommandError::refused("no backup and no log archive is ahead of this member"))?;
 
         let mut survey = Survey::default();
-        let mut reader = HostReader::new(&recovery, &self.member, BackupSelection::default(), self.deadline)?;
+        let mut reader = HostReader::new(
+            recovery.scratch(),
+            &recovery,
+            &self.member,
+            BackupSelection::default(),
+            self.deadline,
+        )?;
         let history = ahead.history(recovery.repository.incarnation(ahead.origin)?);
         search::search(history, None, &mut reader, &mut survey);
 

@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
+use super::authority::{lacks_ca, missing_certificates};
 use super::rebuild::Rebuild;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
-use crate::config::{Cluster, ClusterId, TimeSpan};
+use crate::config::{ClusterId, TimeSpan};
 use crate::diagnosis::{Condition, Member};
 use crate::exit_code::Exit;
 use crate::host::files::lock::FileLock;
@@ -15,12 +16,11 @@ use crate::invocation::prepare::{WhenMissing, prepare};
 use crate::membership::JoinMode;
 use crate::membership::host::{self, MembershipArguments};
 use crate::output::{Output, StepStatus};
-use crate::pki::{self, CertDir};
 use crate::recovery::plan::{Action, Plan, Step};
 use crate::recovery::request::Goal;
 use crate::setup::execute::DISK_PHASE;
 use crate::setup::{self, Checks, Request, converge};
-use crate::{clock, paths};
+use crate::{paths, pki};
 
 /// How long a run waits for a running backup, and for the other members.
 const WAIT: TimeSpan = TimeSpan::from_secs(5 * 60);
@@ -54,6 +54,17 @@ impl Locks {
             )?);
         }
         Ok(())
+    }
+
+    /// Sets a new host up, and takes the locks. The data disk is mounted before any certificate is issued, because it may
+    /// have the CA. A single host that has none even then waits until its data is chosen.
+    pub(crate) fn set_up(&mut self, global: &GlobalArguments, rebuild: &Rebuild<'_>) -> Result<(), CommandError> {
+        setup::apply_files_without_certificates(&mut prepare(global, WhenMissing::Refuse)?, rebuild.output)?;
+        self.take(global, rebuild)?;
+        match missing_certificates(rebuild.spec) {
+            Some(missing) if !lacks_ca(rebuild.spec) => Ok(missing.issue()?),
+            _ => Ok(()),
+        }
     }
 
     /// Only protects the scratch directory.
@@ -92,26 +103,12 @@ pub(crate) fn is_new_host(rebuild: &Rebuild<'_>) -> bool {
 
 pub(super) fn plan_setup(rebuild: &Rebuild<'_>) -> Plan {
     let (spec, mut plan) = (rebuild.spec, Plan::default());
-
-    // A member of a cluster gets its certificates from another host instead.
-    let missing = pki::missing_certificates(
-        spec,
-        &CertDir::for_host(&spec.tls),
-        &pki::host_name(),
-        clock::unix_seconds(),
-    );
-    if rebuild.member.has_service()
-        && spec.cluster == Cluster::Single
-        && missing.is_some_and(|missing| missing.creates_ca)
-    {
-        let mut loss = pki::new_ca_loss(spec);
-        if is_data_disk_unmounted(spec) {
-            loss.text += ". The data disk is not mounted yet; if it has a copy of the CA, the host takes that one";
-        }
-        plan.losses.push(loss);
-    }
-
-    if is_new_host(rebuild) || !plan.losses.is_empty() {
+    let can_issue = || {
+        missing_certificates(spec).is_some_and(|missing| !missing.creates_ca)
+            && pki::trusted_cas(spec).is_empty()
+            && !lacks_ca(spec)
+    };
+    if is_new_host(rebuild) || (rebuild.member.has_service() && can_issue()) {
         let text = "install the files, the units and the certificates that this host lacks";
         plan.steps
             .push(Step::new(Action::SetUp, vec![rebuild.own.name.clone()], text));
@@ -121,22 +118,12 @@ pub(super) fn plan_setup(rebuild: &Rebuild<'_>) -> Plan {
 
 /// Adds to the plan of a restore what the run itself would do before it reads the data.
 pub(super) fn preview_setup(rebuild: &Rebuild<'_>, plan: &mut Plan) {
-    let setup = plan_setup(rebuild);
-    plan.steps.splice(0..0, setup.steps);
-    plan.losses.extend(setup.losses);
+    plan.steps.splice(0..0, plan_setup(rebuild).steps);
 
     if is_data_disk_unmounted(rebuild.spec) {
         let note = "the data disk is not mounted, so it is unknown which of its writes the restore would undo";
         plan.notes.push(note.to_owned());
     }
-}
-
-pub(crate) fn set_up(global: &GlobalArguments, output: &Output) -> Result<(), CommandError> {
-    setup::apply_files(
-        &mut prepare(global, WhenMissing::Refuse)?,
-        setup::plan::Goal::Configured,
-        output,
-    )
 }
 
 /// Replaces this host's member with a new member of `cluster`.

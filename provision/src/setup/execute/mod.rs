@@ -15,7 +15,7 @@ use serde_json::json;
 
 use self::phase_summary::PhaseSummary;
 use self::steps::ExecutedStep;
-pub(crate) use self::steps::{ApplyError, execute, record_cluster, request_store};
+pub(crate) use self::steps::{ApplyError, execute, record_cluster, request_authentication, request_store};
 use self::turn::Turn;
 use super::observe::status_with_leader;
 use super::plan::{Plan, Step};
@@ -88,12 +88,8 @@ pub(super) fn all(
         Some(status) => final_steps::execute(&mut prepared, &plan, status, request, output),
         None => final_steps::skip(&mut plan, output),
     };
-    // Only a warning, because this run may be the remedy for a full disk.
-    if prepared.facts.is_live()
-        && let Err(error) = pki::CaCopy::update(&prepared.configuration.spec)
-    {
-        let text = format!("the copy of the CA on the data disk is not current: {error}");
-        output.log(StepStatus::Warning, "pki", &text, json!({}));
+    if prepared.facts.is_live() {
+        pki::CaCopy::update_or_warn(&prepared.configuration.spec, output);
     }
     let is_complete = finished?;
 

@@ -214,7 +214,8 @@ pub(super) fn record_fixed_access(host: &mut dyn Host, fixed: FixedAccess) -> Re
 
 /// Lets the server create a store at its next start. The request comes before the record, so that an interrupted run does
 /// not look like a loss of data.
-pub(crate) fn request_store(host: &mut dyn Host, data_dir: &str) -> Result<(), HostError> {
+pub(crate) fn request_store(host: &mut dyn Host, data_dir: &str, requires_users: bool) -> Result<(), HostError> {
+    request_authentication(host, data_dir, requires_users)?;
     let text = "provision bootstrap has asked for a new store. The server removes this file when it has created one.\n";
     let path = format!("{data_dir}/{}", paths::STORE_REQUEST_NAME);
     host.replace_file(&path, text.as_bytes(), Access::root(0o644))?;
@@ -222,6 +223,19 @@ pub(crate) fn request_store(host: &mut dyn Host, data_dir: &str) -> Result<(), H
     let mut state = recorded_state(host).map_err(|error| HostError::Other(error.into()))?;
     state.has_had_store = Some(true);
     write_state(host, &state)
+}
+
+/// Has the server enable authentication before it serves its first client, or takes such a request back.
+pub(crate) fn request_authentication(host: &mut dyn Host, data_dir: &str, is_wanted: bool) -> Result<(), HostError> {
+    let text = "provision has asked for authentication. The server removes this file when it has enabled it.\n";
+    let path = format!("{data_dir}/{}", paths::AUTH_REQUEST_NAME);
+    if is_wanted {
+        host.replace_file(&path, text.as_bytes(), Access::root(0o644))
+    } else if host.entry(&path)? == Entry::Missing {
+        Ok(())
+    } else {
+        host.remove_file(&path)
+    }
 }
 
 /// Restores the state file to the content that it had before [`record_intent`].
@@ -316,7 +330,10 @@ fn execute_step(host: &mut dyn Host, step: &Step, undos: &mut Vec<Undo>) -> Resu
             let dir = wanted.spec.tls.ca_file().to_string();
             host.make_certificates(&dir, &|| Ok(wanted.issue()?))
         }
-        Step::RequestStore { data_dir } => request_store(host, data_dir),
+        Step::RequestStore {
+            data_dir,
+            requires_users,
+        } => request_store(host, data_dir, *requires_users),
         Step::SetKernelSettings => host.set_kernel_settings(paths::SYSCTL_FILE),
         Step::RemoveFile { path } => {
             undos.push(Undo::RestoreFile {

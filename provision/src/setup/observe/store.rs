@@ -4,11 +4,12 @@
 use std::path::PathBuf;
 
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};
-use crate::config::{Cluster, Stage};
+use crate::config::{Cluster, Stage, TlsMode};
 use crate::host::{Entry, disk_steps, is_data_disk_unmounted};
 use crate::invocation::prepare::PreparedTarget;
 use crate::output::Output;
 use crate::paths;
+use crate::pki;
 use crate::setup::founding;
 use crate::survey::EarlierStore;
 
@@ -45,7 +46,18 @@ pub(crate) fn has_existed(prepared: &PreparedTarget) -> bool {
         Some(Entry::File { content, .. }) => String::from_utf8_lossy(content).contains("CLUSTER_STATE=\"new\""),
         _ => false,
     };
-    exists(prepared) || prepared.facts.state.has_had_store.unwrap_or_else(could_create_one)
+    exists(prepared) || prepared.facts.state.has_had_store.unwrap_or_else(could_create_one) || has_earlier_ca(prepared)
+}
+
+/// Whether a single host has the CA of an earlier store, whose applications would take an empty store with that CA for
+/// theirs. `deploy` decides this for its hosts.
+fn has_earlier_ca(prepared: &PreparedTarget) -> bool {
+    let (spec, facts) = (&prepared.configuration.spec, &prepared.facts);
+    if !facts.is_live() || spec.cluster != Cluster::Single || prepared.configuration.is_from_deploy {
+        return false;
+    }
+
+    spec.tls.mode == TlsMode::ClusterCa && pki::has_served_ca(spec)
 }
 
 /// The file that asks the server for a store.
@@ -78,6 +90,9 @@ pub(crate) fn loss(prepared: &PreparedTarget) -> Option<CommandError> {
     let past = match membership.map(|record| record.member_id.zip(record.cluster_id)) {
         Some(Some((member, cluster))) => format!("was member {member} of cluster {cluster}"),
         Some(None) => "was a member of a cluster".to_owned(),
+        None if prepared.facts.state.has_had_store != Some(true) && has_earlier_ca(prepared) => {
+            "has the CA of an earlier store".to_owned()
+        }
         None if spec.cluster == Cluster::Single && has_existed(prepared) => "has had a store".to_owned(),
         None => return None,
     };

@@ -401,6 +401,7 @@ impl PlanBuilder<'_> {
         if self.options.goal == Goal::Bootstrapped && !self.options.has_store {
             self.steps.push(Step::RequestStore {
                 data_dir: desired.data_dir.clone(),
+                requires_users: desired.requires_users,
             });
             // A unit without a store counts as active while systemd waits to start it again.
             self.act_and_wait(UnitAction::Start);

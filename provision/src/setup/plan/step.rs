@@ -73,6 +73,7 @@ pub(crate) enum Step {
     ReloadServer,
     RequestStore {
         data_dir: String,
+        requires_users: bool,
     },
     UnitCommand {
         phase: Phase,
@@ -154,7 +155,7 @@ impl Step {
                 json!({"action": "make-certificates", "founds": wanted.creates_ca, "roles": roles})
             }
             Step::RemoveFile { path } => json!({"action": "remove-file", "path": path}),
-            Step::RequestStore { data_dir } => json!({"action": "create-store", "path": data_dir}),
+            Step::RequestStore { data_dir, .. } => json!({"action": "create-store", "path": data_dir}),
             Step::ReloadServer => json!({"action": "reload-server"}),
             Step::ResetTimer { timer } => json!({"action": "reset-timer", "timer": timer}),
             Step::ReloadManager => json!({"action": "daemon-reload"}),
@@ -226,6 +227,9 @@ impl fmt::Display for Step {
                 } else {
                     ""
                 };
+                if roles.is_empty() && wanted.takes_key {
+                    return write!(formatter, "take the CA's key from its copy in {}", wanted.spec.data_dir);
+                }
                 if roles.is_empty() {
                     let dir = &wanted.spec.tls.dir;
                     return write!(formatter, "give the service access to its keys in {dir}");
@@ -238,7 +242,7 @@ impl fmt::Display for Step {
                 )
             }
             Step::RemoveFile { path } => write!(formatter, "remove {path} (no longer needed)"),
-            Step::RequestStore { data_dir } => write!(
+            Step::RequestStore { data_dir, .. } => write!(
                 formatter,
                 "let the server create a new, empty store if {data_dir} has none"
             ),

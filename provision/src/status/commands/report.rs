@@ -14,7 +14,7 @@ use crate::command::CommandError;
 use crate::config::ByteSize;
 use crate::desired::space::FileSystem;
 use crate::exit_code::Exit;
-use crate::host::{file_error, systemd};
+use crate::host::{Target, file_error, server_drop_ins, systemd, unreadable_drop_ins};
 use crate::invocation::arguments::{ClusterArgument, GlobalArguments};
 use crate::output::{Output, sanitize};
 use crate::remote::SHORT_LIMIT;
@@ -54,6 +54,8 @@ enum SectionSource {
     Subcommand(&'static [&'static str]),
     Program(Subprocess),
     File(&'static str),
+    /// The paths of the server's drop-ins. Any text in them may be a secret.
+    DropIns,
 }
 
 pub(crate) fn run(
@@ -200,7 +202,11 @@ fn sections(arguments: &ReportArguments) -> Vec<ReportSection> {
         program("version of the server", paths::SERVER_BINARY, &["--version"]),
         systemctl("units", &["--all", "list-units", "holdfast*", "provision*"]),
         systemctl("timers", &["--all", "list-timers", "holdfast*"]),
-        systemctl("unit of the server", &["cat", "holdfast.service"]),
+        file("unit of the server", "/etc/systemd/system/holdfast.service"),
+        ReportSection {
+            title: "drop-ins of that unit, without their content",
+            source: SectionSource::DropIns,
+        },
         log("log of the server", &lines, &["--unit=holdfast.service"]),
         log(
             "logs of maintenance",
@@ -236,6 +242,7 @@ impl SectionSource {
                     Err(error) => (format!("{path}: {error}"), Some("not readable".to_owned())),
                 };
             }
+            SectionSource::DropIns => return describe_drop_ins(),
             SectionSource::Program(child) => child,
             SectionSource::Subcommand(command) => Subprocess::new(own_binary.to_string_lossy().into_owned())
                 .without_variables("JOURNAL_STREAM")
@@ -260,12 +267,34 @@ impl SectionSource {
     }
 }
 
-/// Redacts anything that looks like a password. The provisioner writes no passwords, but operators may add them to
-/// units and URLs.
+fn describe_drop_ins() -> (String, Option<String>) {
+    let settings = server_drop_ins(&Target::Live).into_iter();
+    let mut lines = Vec::from_iter(settings.map(|setting| setting.file));
+    lines.dedup();
+
+    let errors = unreadable_drop_ins(&Target::Live, paths::SERVER_UNIT);
+    lines.extend(errors.iter().map(ToString::to_string));
+    (
+        lines.join("\n"),
+        (!errors.is_empty()).then(|| "not readable".to_owned()),
+    )
+}
+
+/// Redacts anything that looks like a password. The provisioner writes no passwords, but logs and URLs may have them.
 fn redact_secrets(line: &str) -> String {
     const HIDDEN: &str = "[hidden]";
     // ASCII lowercasing preserves byte offsets, so positions in the lowercase copy are valid in `line`.
     let lowercase = line.to_ascii_lowercase();
+
+    // systemd quotes a line that it cannot parse, after its place (FILE.conf:LINE:) or after these words.
+    let place = lowercase.match_indices(".conf:").find_map(|(at, ending)| {
+        let after_number = line[at + ending.len()..].strip_prefix(|c: char| c.is_ascii_digit())?;
+        Some(line.len() - after_number.trim_start_matches(|c: char| c.is_ascii_digit()).len())
+    });
+    if let Some(end) = place.or_else(|| lowercase.find("invalid environment assignment")) {
+        return format!("{} {HIDDEN}", line[..end].trim_end());
+    }
+
     let names = [
         "password",
         "passwd",
@@ -316,6 +345,14 @@ mod tests {
         );
         let cases = [
             (
+                "systemd[1]: /etc/a.d/b.conf:12: Unknown key 'abc'",
+                "systemd[1]: /etc/a.d/b.conf:12 [hidden]",
+            ),
+            (
+                "systemd[1]: Ignoring invalid environment assignment 'export A=b'",
+                "systemd[1]: Ignoring [hidden]",
+            ),
+            (
                 "Environment=STORE_SECRET_KEY=abc",
                 "Environment=STORE_SECRET_KEY=[hidden]",
             ),
@@ -330,6 +367,7 @@ mod tests {
         }
         for harmless in [
             "reads the secret from its credential",
+            "/etc/a.d/b.conf: LimitAS",
             "listens on http://10.0.0.1:2379",
         ] {
             assert_eq!(redact_secrets(harmless), harmless);

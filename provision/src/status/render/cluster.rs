@@ -12,7 +12,10 @@ const HEADINGS: [&str; 9] = [
 ];
 
 pub(crate) fn render(situation: &Situation, diagnosis: &Diagnosis) -> String {
-    let loss = format!("Loss: {}.", DiskLoss::of_cluster(situation));
+    let loss = format!(
+        "Loss: {}.",
+        DiskLoss::of_cluster(situation).describe(situation.observations())
+    );
     let mut sections = vec![diagnosis.headline(), table(situation, diagnosis), loss];
     // The links would fill the screen, and a finding names those that lose packets.
     let seen = situation

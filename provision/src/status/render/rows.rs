@@ -433,7 +433,12 @@ impl Rows<'_> {
         }
         if extended.loss_without_members.is_some() {
             let loss = DiskLoss::of_host(self.observation);
-            self.add(loss.has_copy(), "loss", &loss.to_string(), json!({}));
+            self.add(
+                loss.has_copy(),
+                "loss",
+                &loss.describe([self.observation].into_iter()),
+                json!({}),
+            );
         }
 
         let response = self.observation.response();
