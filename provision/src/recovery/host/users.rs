@@ -52,7 +52,9 @@ impl UserSearch {
     fn may_be_behind(&self, listed: &Source) -> bool {
         let known = self.found.as_ref().map_or(&self.restored, |found| &found.source);
         if !is_same_log(listed.origin, known.origin) {
-            return !began_after(known.origin, listed.origin);
+            // A store that continues another begins at a higher revision. A file may be from the listed store itself.
+            let is_earlier = self.found.is_some() && listed.position.revision < known.position.revision;
+            return !is_earlier && !began_after(known.origin, listed.origin);
         }
         let (stored, own) = (listed.position.index, known.position.index);
         stored == 0 || stored > own
