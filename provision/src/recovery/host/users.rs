@@ -1,5 +1,5 @@
 //! A restore takes the keys back in time, and never the users. This finds the newest users, roles and passwords that this
-//! host can read, whoever has made them.
+//! host can read, including those made by hand.
 
 use std::path::PathBuf;
 
