@@ -9,7 +9,8 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::backup::catalog::recorded_incarnations;
-use crate::backup::{Author, UnixTime, last_drill};
+use crate::backup::stored::Author;
+use crate::backup::{UnixTime, last_drill};
 use crate::checks::{baseline, newest_report};
 use crate::cluster_file::ClusterFile;
 use crate::cluster_file::history::{self, History};

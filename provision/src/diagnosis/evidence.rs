@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::observation::Observed;
 use crate::applications::ManagedUser;
-use crate::backup::ahead::Ahead;
-use crate::backup::catalog::CloneSign;
+use crate::backup::catalog::ahead::Ahead;
+use crate::backup::ownership::CloneSign;
 use crate::client::access::AccessState;
 use crate::host::network::admission::Filter;
 

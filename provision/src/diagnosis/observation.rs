@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::DiskLoss;
 use super::evidence::{DeniedPath, Evidence};
 use super::traffic::{RecentTraffic, ServedUser};
-use crate::backup::ahead::Ahead;
+use crate::backup::catalog::ahead::Ahead;
 use crate::backup::{Displacement, LastDrill};
 use crate::client::net::NoResponse;
 use crate::client::{MemberHealth, MemberStatus, PeerMember, ReclaimRecord, WriteRefusal};

@@ -212,7 +212,7 @@ fn reason_to_defer(inputs: &DefragInputs<'_>, forecast: Duration) -> Option<Stri
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::source;
+    use crate::backup::making::source;
     use crate::config::{Profile, Spec};
 
     const NOW: u64 = 10_000_000;

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::fork::Choice;
 use super::request::{Goal, Request};
-use crate::backup::ahead::Ahead;
+use crate::backup::catalog::ahead::Ahead;
 use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, ErrorKind, Hint, rerun, shell_command};
 use crate::config::{ClusterId, StoragePrefix};

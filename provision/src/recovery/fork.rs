@@ -16,9 +16,9 @@ use timespec::format_utc;
 
 use super::decision::{Data, Decision, Way, decide, has_diverged};
 use super::request::{Goal, Request};
-use crate::backup::ahead::Ahead;
-use crate::backup::ahead::terms::{self, Moment, TermWrites};
-use crate::backup::catalog::start_of;
+use crate::backup::catalog::ahead::Ahead;
+use crate::backup::catalog::ahead::terms::{self, Moment, TermWrites};
+use crate::backup::stored::start_of;
 use crate::command::guard::Consent;
 use crate::command::{CommandError, Hint, rerun, shell_command};
 use crate::config::ClusterId;

@@ -10,7 +10,7 @@ use super::missing_disks;
 use super::plan::{Action, Plan, Step};
 use super::request::{Goal, Request};
 use super::results::{PlanDetails, RecoveryPlan};
-use crate::backup::ahead::Ahead;
+use crate::backup::catalog::ahead::Ahead;
 use crate::backup::is_lack_of_space;
 use crate::command::CommandError;
 use crate::command::guard::{self, Consent, Loss};

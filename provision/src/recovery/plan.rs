@@ -5,7 +5,7 @@ use serde_json::json;
 use super::decision::{Data, Decision, Way};
 use super::fork::Side;
 use super::request::Goal;
-use crate::backup::ahead::Ahead;
+use crate::backup::catalog::ahead::Ahead;
 use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, ErrorKind};
 use crate::diagnosis::{Condition, Member, Situation};

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::Format;
 use super::ssh::{Call, Input};
-use crate::backup::first_backup;
+use crate::backup::making::first_backup;
 use crate::host::records::state::Sha256Hex;
 use crate::paths;
 

@@ -3,7 +3,8 @@
 use super::execute::turn::{self, Turn};
 use super::plan::{self, Goal, MemberFacts, Plan, Step};
 use super::{Activation, Request, confirm, execute, founding, observe};
-use crate::backup::{LocalBackups, first_backup};
+use crate::backup::LocalBackups;
+use crate::backup::making::first_backup;
 use crate::checks::preflight;
 use crate::client::MemberStatus;
 use crate::command::{CommandError, guard};

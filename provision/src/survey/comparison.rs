@@ -7,8 +7,8 @@ use serde_json::json;
 
 use super::source::writes;
 use super::{Ancestor, Extent, Source, SourceKind, Survey, Unread, UnreadKind};
-use crate::backup::catalog::{began_after, is_same_log};
 use crate::backup::is_lack_of_space;
+use crate::backup::stored::{began_after, is_same_log};
 use crate::command::guard::{Consent, Loss};
 use crate::command::{CommandError, Hint, rerun, shell_command};
 use crate::config::StoragePrefix;

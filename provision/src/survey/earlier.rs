@@ -2,8 +2,10 @@
 
 use super::search::{listed_source, unusable_backups};
 use super::{Extent, Survey};
-use crate::backup::catalog::{self, BackupRepository, HostIdentity, Incarnation, candidates};
-use crate::backup::{BackupError, clone_check};
+use crate::backup::BackupError;
+use crate::backup::catalog::{BackupRepository, clone_check};
+use crate::backup::ownership::{self, HostIdentity, candidates};
+use crate::backup::stored::Incarnation;
 use crate::command::{Failure, Hint};
 use crate::config::{Backup, Spec};
 use crate::output::Output;
@@ -72,8 +74,8 @@ impl EarlierStore {
             return EarlierStore::None;
         }
         EarlierStore::OfOtherHosts {
-            hints: catalog::replacement_hints(&others),
-            description: catalog::describe(others),
+            hints: ownership::replacement_hints(&others),
+            description: ownership::describe(others),
         }
     }
 

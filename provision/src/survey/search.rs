@@ -5,8 +5,8 @@
 
 use super::{Extent, Position, Source, SourceKind, Survey, Unread, UnreadKind};
 use crate::backup::LogIndex;
-use crate::backup::archive::Segment;
-use crate::backup::catalog::{BaseBackup, Incarnation, RestorePlan, Unrestorable};
+use crate::backup::stored::archive::Segment;
+use crate::backup::stored::{BaseBackup, Incarnation, RestorePlan, Unrestorable};
 
 pub(crate) const ARCHIVE: &str = "the log archive";
 

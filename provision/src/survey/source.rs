@@ -5,9 +5,9 @@ use std::cmp::Ordering;
 use provision_base::text::pluralize;
 use serde::{Deserialize, Serialize};
 
-use crate::backup::ahead::terms::TermWrites;
-use crate::backup::ahead::{Ahead, Stored};
-use crate::backup::catalog::{began_after, is_same_log};
+use crate::backup::catalog::ahead::terms::TermWrites;
+use crate::backup::catalog::ahead::{Ahead, Stored};
+use crate::backup::stored::{began_after, is_same_log};
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::{ClusterId, StoragePrefix};
 

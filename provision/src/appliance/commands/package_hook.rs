@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use crate::backup::{before_upgrade, commands as backup};
+use crate::backup::commands as backup;
+use crate::backup::making::before_upgrade;
 use crate::client::{MemberAddress, MemberClient};
 use crate::command::{CommandError, shell_command};
 use crate::config::Spec;

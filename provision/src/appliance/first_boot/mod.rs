@@ -46,7 +46,7 @@ use clap::Args;
 use crate::appliance::first_boot::hostname::set_host_name;
 use crate::appliance::seed::SeedDocument;
 use crate::applications::{authentication, single_host};
-use crate::backup::first_backup;
+use crate::backup::making::first_backup;
 use crate::checks::preflight;
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock;

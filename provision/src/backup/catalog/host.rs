@@ -1,10 +1,11 @@
 //! Which incarnations a host belongs to.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use super::super::{Author, BackupError};
+use crate::backup::ownership::HostIdentity;
+use crate::backup::stored::{Author, BackupError};
 use crate::client::{LogPosition, MemberAddress, MemberClient};
 use crate::config::{Cluster, Spec, StoragePrefix};
 use crate::host::maintenance::runs::write_state_file;
@@ -21,41 +22,12 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of recorded incarnations. Older incarnations are still found through the backups of their successors.
 const RECORDED_MAX: usize = 16;
 
-/// What a host knows about its cluster.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct HostIdentity {
-    /// The storage prefix of the running member's backups.
-    pub(crate) running: Option<StoragePrefix>,
-    /// The incarnation of the member, running or not.
-    pub(crate) incarnation: Option<u64>,
-    /// The storage prefixes of the incarnations that this host has been part of earlier.
-    pub(crate) recorded: Vec<StoragePrefix>,
-    pub(crate) author: Author,
-    /// `cluster.token`
-    pub(super) cluster_name: String,
-    /// The names that the hosts of its store have; `None` if `cluster_name` is enough to identify the store.
-    pub(super) member_names: Option<BTreeSet<String>>,
-    pub(crate) is_single: bool,
-    /// The member's data directory.
-    pub(crate) data: PathBuf,
-}
-
 impl HostIdentity {
     /// Asks this host's member, or else reads its data directory.
     pub(crate) fn query(spec: &Spec, data: &Path, state: &Path) -> HostIdentity {
         let position = MemberClient::connect_for_probe(&MemberAddress::local(spec), MEMBER_TIMEOUT)
             .and_then(|mut member| member.position());
         HostIdentity::new(spec, position.ok().as_ref(), data, state)
-    }
-
-    /// Whether the member's data belongs to the incarnation with the storage prefix `id`.
-    pub(crate) fn is_member_of(&self, id: StoragePrefix) -> bool {
-        self.running == Some(id) || (self.incarnation.is_some() && self.incarnation == id.incarnation)
-    }
-
-    /// Whether the host remembers no store, as after a reinstallation.
-    pub(crate) fn is_new(&self) -> bool {
-        self.running.is_none() && self.incarnation.is_none() && self.recorded.is_empty()
     }
 
     /// `position` is the member's log position, or `None` if the member does not respond.

@@ -17,13 +17,14 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::backup::ahead::Records;
-use crate::backup::archive::{self, Segment, SegmentChain, Shortenable};
-use crate::backup::catalog::BackupRepository;
-use crate::backup::clone_check::{self, Standing};
-use crate::backup::default_archive::DatabasePeak;
-use crate::backup::locations::BackupDirArguments;
-use crate::backup::{self, BackupError, LocalBackups, LogIndex, catalog};
+use crate::backup::catalog::ahead::Records;
+use crate::backup::catalog::clone_check::{self, Standing};
+use crate::backup::catalog::locations::BackupDirArguments;
+use crate::backup::catalog::{self, BackupRepository, LocalBackups};
+use crate::backup::making::source;
+use crate::backup::pruning::{DatabasePeak, Shortenable};
+use crate::backup::stored::archive::{self, Segment, SegmentChain};
+use crate::backup::stored::{BackupError, LogIndex};
 use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError};
 use crate::command::{CommandError, Failure, signals};
 use crate::config::StoragePrefix;
@@ -254,7 +255,7 @@ impl<'a> Archiver<'a> {
         }
 
         let address = MemberAddress::local(&self.configuration.spec);
-        let mut member = backup::connect(&address).map_err(BackupError::from)?;
+        let mut member = source::connect(&address).map_err(BackupError::from)?;
         self.require_own_archive(&mut member)?;
         match self.await_turn(&mut member)? {
             Some((role, position)) => session::run(self, member, role, &position),

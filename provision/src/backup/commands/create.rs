@@ -9,16 +9,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::common::PHASE;
-use crate::backup::ahead::{self, Records};
-use crate::backup::catalog::{BackupRepository, HostIdentity, Listings};
-use crate::backup::locations::BackupDirArguments;
+use crate::backup::catalog::ahead::{self, Records};
+use crate::backup::catalog::locations::BackupDirArguments;
+use crate::backup::catalog::{BackupRepository, Listings, LocalBackups, clone_check};
+use crate::backup::making::source::{self, SnapshotSource};
+use crate::backup::making::{self, BackupOptions, CreatedBackup, NameSlot};
+use crate::backup::ownership::HostIdentity;
 use crate::backup::pruning::{prune_bucket, prune_dir};
-use crate::backup::snapshot::NameSlot;
-use crate::backup::store::StoreError;
-use crate::backup::{
-    self, Author, BackupError, BackupInfo, BackupMeta, BackupOptions, CreatedBackup, LocalBackups, RemoteBackups,
-    SnapshotSource, clone_check,
-};
+use crate::backup::stored::store::StoreError;
+use crate::backup::stored::{Author, BackupError, BackupInfo, BackupMeta, RemoteBackups};
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Failure};
@@ -185,7 +184,7 @@ fn save_locally(
     let _lock = wait_for_maintenance_lock(&arguments.test_paths.state_dir, lock_wait, output)?;
     let path = save(configuration, &arguments, endpoint, occasion, output)?.path;
     if occasion == Occasion::BeforeUpgrade {
-        backup::before_upgrade::mark(&path)?;
+        making::before_upgrade::mark(&path)?;
     }
     Ok(path)
 }
@@ -252,12 +251,12 @@ fn save(
         Some(url) => {
             let address = MemberAddress::new(spec, url.clone());
             SnapshotSource {
-                client: backup::connect(&address)?,
+                client: source::connect(&address)?,
                 address,
                 why: "as requested",
             }
         }
-        None => backup::choose_source(spec, endpoint)?,
+        None => source::choose_source(spec, endpoint)?,
     };
     let bar = output.bar(PHASE);
     let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
@@ -326,7 +325,7 @@ fn save(
         Some(space.prepare_backup(size, output)?)
     };
 
-    let created = match backup::create_confirmed(spec, &mut client, &backup_job) {
+    let created = match making::create_confirmed(spec, &mut client, &backup_job) {
         Err(BackupError::SuspectSource { name, why: damage })
             if arguments.endpoint.is_none() && address.to_string() != endpoint.to_string() =>
         {
@@ -334,7 +333,7 @@ fn save(
             output.log(StepStatus::Warning, PHASE, &text, json!({}));
             address = endpoint.clone();
             why = "the follower may be damaged";
-            backup::create_confirmed(spec, &mut backup::connect(endpoint)?, &backup_job)?
+            making::create_confirmed(spec, &mut source::connect(endpoint)?, &backup_job)?
         }
         created => created?,
     };

@@ -5,12 +5,15 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::backup::UnixTime;
-use crate::backup::catalog::Unrestorable;
-use crate::backup::locations::BackupDirArguments;
-use crate::backup::numbers::to_seconds;
-use crate::backup::replay::{Recovery, RestoreTarget};
-use crate::backup::{self, BackupError, BackupMeta, LastDrill, RemoteBackupInfo, RemoteBackups, ScratchDir};
+use crate::backup::catalog::ScratchDir;
+use crate::backup::catalog::locations::BackupDirArguments;
+use crate::backup::making::source;
+use crate::backup::reading::drill::{self, LastDrill};
+use crate::backup::reading::replay::{Recovery, RestoreTarget};
+use crate::backup::stored::numbers::to_seconds;
+use crate::backup::stored::{
+    BackupError, BackupMeta, RemoteBackupInfo, RemoteBackups, UnixTime, Unrestorable, snapshot,
+};
 use crate::client::MemberAddress;
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Failure};
@@ -82,7 +85,7 @@ pub(crate) fn run(spec: &Spec, arguments: &DrillArguments, output: &Output) -> R
         drill.why = error.with_advice();
     }
     let verdict = arguments.test_paths.state_file(paths::DRILL_VERDICT);
-    backup::record_drill(&verdict, &drill)?;
+    drill::record_drill(&verdict, &drill)?;
     result?;
     output.result(DrillResult { drill: drill.clone() });
     let (backup, origin, why) = (&drill.backup, &drill.origin, &drill.why);
@@ -136,7 +139,7 @@ fn test_newest_backup(
             let remote = RemoteBackups::open(remote, output.bar(PHASE))?;
             drill.origin = remote.display_url();
             // If this host's cluster is known, never use another cluster's backup.
-            let member = backup::connect(&MemberAddress::local(spec));
+            let member = source::connect(&MemberAddress::local(spec));
             let running = member
                 .and_then(|mut member| member.position())
                 .ok()
@@ -172,7 +175,7 @@ fn test_newest_backup(
     let tool = arguments.test_paths.tool();
     let bar = output.bar(PHASE);
     bar.message(&format!("restoring and starting {} in a test member", meta.name));
-    match backup::drill(&scratch, &snapshot, &meta, &tool, deadline)? {
+    match drill::drill(&scratch, &snapshot, &meta, &tool, deadline)? {
         Ok(contents) => {
             drill.passed = true;
             drill.revision = contents.revision;
@@ -202,7 +205,7 @@ fn test_newest_backup(
             drill.why = why.to_string();
             if local_backups.iter().any(|backup| backup.name == meta.name) {
                 // This marks the backup if it is the cause. The drill has failed either way.
-                let _ = backup::verify(dir, &meta.name, &tool, deadline);
+                let _ = snapshot::verify(dir, &meta.name, &tool, deadline);
             }
         }
     }
@@ -268,7 +271,7 @@ fn test_point_in_time_restore(
     let tool = arguments.test_paths.tool();
     let found = tool.key_hash(&restored.snapshot, None, deadline.remaining())?;
     let revision = i64::try_from(restored.replayed.revision).unwrap_or(i64::MAX);
-    let mut client = backup::connect(&MemberAddress::local(spec))?;
+    let mut client = source::connect(&MemberAddress::local(spec))?;
     Ok(match client.hash_kv(revision, deadline.remaining()) {
         Ok((hash, compacted)) if compacted == found.compact_revision && hash != found.hash => {
             Err(ReplayFailure::Hash {

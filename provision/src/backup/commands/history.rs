@@ -6,12 +6,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::backup::BackupError;
-use crate::backup::UnixTime;
-use crate::backup::archive::Segment;
-use crate::backup::catalog::{Lineage, RestorePlan};
-use crate::backup::locations::BackupDirArguments;
-use crate::backup::replay::{BackupSelection, Recovery, parse_time};
+use crate::backup::catalog::locations::BackupDirArguments;
+use crate::backup::ownership::Lineage;
+use crate::backup::reading::replay::{BackupSelection, Recovery, parse_time};
+use crate::backup::stored::archive::Segment;
+use crate::backup::stored::{BackupError, RestorePlan, UnixTime};
 use crate::clock::Deadline;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::Spec;

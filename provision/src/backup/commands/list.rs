@@ -8,10 +8,11 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::backup::catalog::{Incarnation, Lineage, Listings};
-use crate::backup::locations::{BackupDirArguments, remote_of};
-use crate::backup::replay::{BackupSelection, Recovery};
-use crate::backup::{self, BackupInfo, RemoteBackupInfo, RemoteBackups};
+use crate::backup::catalog::Listings;
+use crate::backup::catalog::locations::{BackupDirArguments, remote_of};
+use crate::backup::ownership::Lineage;
+use crate::backup::reading::replay::{BackupSelection, Recovery};
+use crate::backup::stored::{BackupInfo, Incarnation, RemoteBackupInfo, RemoteBackups, TimeRange, snapshot};
 use crate::command::{CommandError, ErrorKind};
 use crate::config::{ByteSize, Spec, StoragePrefix};
 use crate::exit_code::Exit;
@@ -109,7 +110,7 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
         }
         (backups.len(), remote.display_url())
     } else {
-        let backups = backup::list(directory)?;
+        let backups = snapshot::list(directory)?;
         let authors = BTreeSet::from_iter(backups.iter().filter_map(author_of));
         for backup in &backups {
             output.event(json!(BackupLine { backup }));
@@ -194,7 +195,7 @@ fn incarnations(recovery: &Recovery<'_>, is_remote: bool) -> Result<Vec<Incarnat
 
 fn show_spans(incarnation: &Incarnation, output: &Output) -> Vec<RestorableSpan> {
     let id = incarnation.id;
-    let show = |span: backup::TimeRange| {
+    let show = |span: TimeRange| {
         let (from, until) = (span.start().to_string(), span.end().to_string());
         output.line(&format!(
             "with the log archive, any second from {from} to {until} can be restored (cluster {id})"

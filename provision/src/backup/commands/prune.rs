@@ -10,11 +10,12 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::common::PHASE;
-use crate::backup::catalog::HostIdentity;
-use crate::backup::locations::BackupDirArguments;
+use crate::backup::catalog::LocalBackups;
+use crate::backup::catalog::locations::BackupDirArguments;
+use crate::backup::ownership::HostIdentity;
 use crate::backup::pruning::{expired_in_dir, plan_for_bucket, plan_for_dir, prune_bucket, prune_dir};
 use crate::backup::retention::{KeepReason, PrunePlan};
-use crate::backup::{BackupError, BackupInfo, BackupMeta, LocalBackups, RemoteBackups};
+use crate::backup::stored::{BackupError, BackupInfo, BackupMeta, RemoteBackups, snapshot};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Spec, StoragePrefix};
 use crate::exit_code::Exit;
@@ -188,7 +189,7 @@ fn own_incarnation(local: LocalBackups<'_>) -> Result<Option<StoragePrefix>, Bac
     let backups = local.own()?;
 
     // An unreadable backup may be the newest one.
-    let all = crate::backup::list(local.dir)?;
+    let all = snapshot::list(local.dir)?;
     let is_newest_enough = host.incarnation.is_none() && all.iter().all(|backup| backup.unreadable.is_none());
     Ok(backups
         .iter()

@@ -6,11 +6,10 @@ use clap::Args;
 use provision_base::text::shell_word;
 use serde::Deserialize;
 
-use crate::backup::BackupError;
-use crate::backup::UnixTime;
-use crate::backup::catalog::{ANCESTOR_FILE, is_same_log};
-use crate::backup::locations::BackupDirArguments;
-use crate::backup::replay::{BackupSelection, Recovery, RestoreTarget, parse_time};
+use crate::backup::catalog::ANCESTOR_FILE;
+use crate::backup::catalog::locations::BackupDirArguments;
+use crate::backup::reading::replay::{BackupSelection, Recovery, RestoreTarget, parse_time};
+use crate::backup::stored::{BackupError, UnixTime, is_same_log};
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock::Deadline;
 use crate::command::{CommandError, Hint, rerun};

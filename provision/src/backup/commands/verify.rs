@@ -6,9 +6,11 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::common::PHASE;
-use crate::backup::locations::{BackupDirArguments, remote_of};
-use crate::backup::store::StoreError;
-use crate::backup::{self, BackupError, BackupInfo, RemoteBackupInfo, RemoteBackups, ScratchDir, VerifiedBackup};
+use crate::backup::catalog::ScratchDir;
+use crate::backup::catalog::locations::{BackupDirArguments, remote_of};
+use crate::backup::stored::snapshot::{self, VerifiedBackup};
+use crate::backup::stored::store::StoreError;
+use crate::backup::stored::{BackupError, BackupInfo, RemoteBackupInfo, RemoteBackups};
 use crate::clock::Deadline;
 use crate::command::{CommandError, Failure, Hint, shell_command};
 use crate::config::{ByteSize, Spec};
@@ -82,14 +84,14 @@ pub(super) fn run(spec: &Spec, arguments: &VerifyArguments, output: &Output) -> 
         let available: Vec<BackupInfo> = if arguments.names.is_empty() {
             local.relied_on()?
         } else {
-            backup::list(dir)?
+            snapshot::list(dir)?
         };
         let location = dir.display().to_string();
         let chosen = select_backups(arguments, &available, |it| &it.name, &location)?;
         let bar = output.bar(PHASE);
         let verify_one = |name: &str| {
             bar.message(&format!("verifying {name}"));
-            backup::verify(dir, name, &tool, deadline)
+            snapshot::verify(dir, name, &tool, deadline)
         };
         chosen
             .into_iter()

@@ -1,6 +1,6 @@
 //! Finds out whether the bucket has backups of the cluster, before any host is changed.
 
-use crate::backup::ca;
+use crate::backup::reading::ca;
 use crate::clock;
 use crate::command::CommandError;
 use crate::config::{KeySource, StoragePrefix};

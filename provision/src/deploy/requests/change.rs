@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{run_pki, spec};
 use crate::adoption::{self, AdoptArguments};
-use crate::backup::{ahead, ca};
+use crate::backup::catalog::ahead;
+use crate::backup::reading::ca;
 use crate::checks::{FindingEvent, Verdict};
 use crate::command::guard::Consent;
 use crate::command::{CommandError, Hint};

@@ -11,9 +11,9 @@ pub(crate) use transfer::{ExportAuthority, ExportSecret, ImportSecret, NewRecipi
 use serde::{Deserialize, Serialize};
 
 use crate::applications::WantedClients;
+use crate::backup::catalog::locations::remote_of;
 use crate::backup::commands::create::{CreateArguments, SavedBackup};
 use crate::backup::commands::{self as backups, BackupCommand};
-use crate::backup::locations::remote_of;
 use crate::backup::{self, BackupMeta, RemoteBackups};
 use crate::checks::{DeploymentChecks, FindingEvent};
 use crate::command::CommandError;

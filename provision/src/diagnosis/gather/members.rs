@@ -6,7 +6,7 @@ use proto::holdfastpb::ConditionsResponse;
 
 use super::attempts::{Attempts, repeat};
 use super::{ACCEPT_TIMEOUT, ReadErrors, TIMEOUT};
-use crate::backup::ahead::{self, Ahead};
+use crate::backup::catalog::ahead::{self, Ahead};
 use crate::client::contact::{other_peer_urls, own_peer};
 use crate::client::net::{NoResponse, Reason, Timeouts};
 use crate::client::{

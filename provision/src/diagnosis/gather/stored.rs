@@ -4,8 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::TIMEOUT;
-use crate::backup::ahead::{self, Ahead};
-use crate::backup::catalog::{BackupRepository, CloneSign, HostIdentity, Incarnation, Listings};
+use crate::backup::catalog::ahead::{self, Ahead};
+use crate::backup::catalog::{BackupRepository, Listings};
+use crate::backup::ownership::{CloneSign, HostIdentity};
+use crate::backup::stored::Incarnation;
 use crate::backup::{self, BackupError, UnixTime};
 use crate::client::{MemberAddress, MemberClient};
 use crate::command::Failure;
@@ -71,7 +73,10 @@ fn ca_in_bucket(store: &Incarnation) -> Option<String> {
     let in_bucket = store.bases.iter().filter(|base| base.remote.is_some());
     let mut backups = Vec::from_iter(in_bucket.map(|base| &base.meta));
     backups.sort_by_key(|backup| backup.started());
-    backup::ca::with_present_ca(&backups).first()?.ca_fingerprint.clone()
+    backup::reading::ca::with_present_ca(&backups)
+        .first()?
+        .ca_fingerprint
+        .clone()
 }
 
 /// The file with the CA's key, unless the bucket is known to have that CA.
@@ -122,7 +127,7 @@ fn restorable_span(spec: &Spec, current: Option<&Incarnation>, host: &HostIdenti
         // The archiver of a new or recovered cluster first makes a backup.
         let age = host
             .incarnation
-            .map(|id| clock::unix_seconds().saturating_sub(backup::catalog::start_of(id).0));
+            .map(|id| clock::unix_seconds().saturating_sub(backup::stored::start_of(id).0));
         let is_new = age.is_some_and(|age| age < ARCHIVE_AGE_MAX.as_secs());
         if is_new && unit_state(ARCHIVE_UNIT).as_deref() == Some("active") {
             return Ok("the cluster is new, and its archive is just beginning".to_owned());
@@ -225,8 +230,8 @@ pub(super) fn has_backup_of_lost_host(spec: &Spec, listings: &Listings) -> bool 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::archive::{Segment, SegmentChain, segment_after};
-    use crate::backup::catalog::BaseBackup;
+    use crate::backup::stored::BaseBackup;
+    use crate::backup::stored::archive::{Segment, SegmentChain, segment_after};
     use crate::backup::{LogIndex, example_meta};
 
     /// The store has a local backup at the time 1000, and an archive from then up to `archive_end`.

@@ -3,7 +3,7 @@
 use provision_base::text::list_words;
 
 use super::server_log;
-use crate::backup::catalog::CloneSign;
+use crate::backup::ownership::CloneSign;
 use crate::client::{Alarm, MemberStatus, WriteRefusal};
 use crate::config::{ByteSize, MemberId, TimeSpan};
 use crate::diagnosis::observation::{Budget, FillingPrefix, Response};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::backup::ahead::Ahead;
+use crate::backup::catalog::ahead::Ahead;
 use crate::backup::example_meta;
 use crate::diagnosis::observation::Disk;
 

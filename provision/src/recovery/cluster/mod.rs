@@ -15,7 +15,7 @@ use super::pipeline::{self, Target};
 use super::plan::{Action, Plan, Step};
 use super::request::{Goal, Request};
 use super::results::PlanDetails;
-use crate::backup::ahead::Ahead;
+use crate::backup::catalog::ahead::Ahead;
 use crate::client::parallel_map;
 use crate::command::guard::Consent;
 use crate::command::{CommandError, rerun};

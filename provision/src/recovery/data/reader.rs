@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use super::SelectedSnapshot;
-use crate::backup::ahead::terms;
-use crate::backup::archive::{DownloadError, Segment};
-use crate::backup::catalog::{self, Incarnation, RestorePlan, began_after, is_same_log};
-use crate::backup::replay::{BackupSelection, Recovery};
-use crate::backup::{BackupError, BackupMeta, ScratchDir, check_free_space};
+use crate::backup::catalog::ahead::terms;
+use crate::backup::reading::DownloadError;
+use crate::backup::reading::replay::{BackupSelection, Recovery};
+use crate::backup::stored::archive::Segment;
+use crate::backup::stored::{Incarnation, RestorePlan, began_after, is_same_log};
+use crate::backup::{BackupError, BackupMeta, ScratchDir, check_free_space, ownership};
 use crate::clock::Deadline;
 use crate::command::{CommandError, Failure};
 use crate::config::{ByteSize, ClusterId, StoragePrefix};
@@ -209,7 +210,7 @@ impl<'a> HostReader<'a> {
             let successor = if is_named {
                 None
             } else {
-                catalog::successor(all, name, &own)
+                ownership::successor(all, name, &own)
             };
             return Ok(successor.cloned().into_iter().chain([own]).collect());
         }
@@ -219,7 +220,7 @@ impl<'a> HostReader<'a> {
             if let Some(successor) = lineage
                 .incarnations
                 .last()
-                .and_then(|own| catalog::successor(all, name, own))
+                .and_then(|own| ownership::successor(all, name, own))
             {
                 let selection = BackupSelection {
                     cluster: Some(successor.id),

@@ -6,7 +6,9 @@
 
 use std::time::Duration;
 
-use crate::backup::catalog::{BUMP_MIN, BackupRepository, Incarnation};
+use crate::backup::catalog::BackupRepository;
+use crate::backup::ownership::BUMP_MIN;
+use crate::backup::stored::Incarnation;
 
 /// lua-cjson, which APISIX uses, writes 14 significant digits, and so rounds revisions from here on.
 const EXACT_LIMIT: u64 = 100_000_000_000_000;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::backup::replay::Recovery;
+use crate::backup::reading::replay::Recovery;
 use crate::backup::{BackupMeta, ScratchDir};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::StoragePrefix;

@@ -8,8 +8,8 @@ use serde_json::json;
 
 use super::rebuild::Rebuild;
 use crate::applications::{WantedAccess, restored, single_host};
-use crate::backup::drill::{STARTUP_TIMEOUT, wait_for_leadership};
-use crate::backup::scratch_member::{ScratchMember, ScratchOptions};
+use crate::backup::reading::drill::{STARTUP_TIMEOUT, wait_for_leadership};
+use crate::backup::reading::scratch_member::{ScratchMember, ScratchOptions};
 use crate::client::access::AccessChange;
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock;

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::backup::archive::{self, IDLE_INTERVAL, Segment};
+use crate::backup::stored::archive::{self, IDLE_INTERVAL, Segment};
 use crate::backup::{BackupError, UnixTime};
 use crate::clock::Deadline;
 use crate::config::{Backup, StoragePrefix};

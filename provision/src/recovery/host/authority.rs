@@ -3,9 +3,10 @@
 use serde_json::json;
 
 use super::rebuild::Rebuild;
-use crate::backup::catalog::HostIdentity;
-use crate::backup::clone_check::record_clone;
-use crate::backup::{ca, recorded_ca};
+use crate::backup::catalog::clone_check::record_clone;
+use crate::backup::ownership::HostIdentity;
+use crate::backup::reading::ca;
+use crate::backup::recorded_ca;
 use crate::clock;
 use crate::command::CommandError;
 use crate::command::guard::Loss;

@@ -6,8 +6,8 @@ use std::path::Path;
 use serde_json::json;
 
 use super::rebuild::Rebuild;
-use crate::backup::ahead::{self, Records};
-use crate::backup::catalog::HostIdentity;
+use crate::backup::catalog::ahead::{self, Records};
+use crate::backup::ownership::HostIdentity;
 use crate::clock;
 use crate::command::guard::Consent;
 use crate::command::{CommandError, Hint, shell_command};

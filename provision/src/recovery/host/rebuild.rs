@@ -14,9 +14,10 @@ use super::survey::HostData;
 use super::users::NewestUsers;
 use super::{access, archive_watch};
 use crate::backup::BackupError;
-use crate::backup::catalog::{self, ANCESTOR_FILE, BUMP_MIN};
-use crate::backup::locations::BackupDirArguments;
-use crate::backup::replay::Recovery;
+use crate::backup::catalog::locations::BackupDirArguments;
+use crate::backup::catalog::{self, ANCESTOR_FILE};
+use crate::backup::ownership::{self, BUMP_MIN};
+use crate::backup::reading::replay::Recovery;
 use crate::client::contact::own_peer;
 use crate::clock::{self, Deadline};
 use crate::command::{CommandError, Failure, Hint, rerun};
@@ -171,7 +172,7 @@ impl<'a> Rebuild<'a> {
     /// The error is a part of the result, because the operator can overrule it.
     pub(in crate::recovery) fn watch_archive(&self, origin: StoragePrefix, watch: Watch) -> ArchiveActivity {
         // The archive of a clone grows because its original runs.
-        let host = catalog::HostIdentity::new(self.spec, None, self.member.data_dir(), self.state_dir());
+        let host = ownership::HostIdentity::new(self.spec, None, self.member.data_dir(), self.state_dir());
         if host.is_clone() && host.is_member_of(origin) {
             return ArchiveActivity::default();
         }

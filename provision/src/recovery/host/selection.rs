@@ -6,9 +6,10 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 
 use super::rebuild::Rebuild;
-use crate::backup::locations::remote_of;
-use crate::backup::replay::{BackupSelection, Recovery, RestoreTarget};
-use crate::backup::{self, BackupError, BackupMeta, VerifiedBackup};
+use crate::backup::catalog::locations::remote_of;
+use crate::backup::reading::replay::{BackupSelection, Recovery, RestoreTarget};
+use crate::backup::stored::snapshot::VerifiedBackup;
+use crate::backup::{self, BackupError, BackupMeta};
 use crate::clock::Deadline;
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::StoragePrefix;

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use super::rebuild::Rebuild;
-use crate::backup::ahead::{self, Ahead, Records, terms};
-use crate::backup::replay::{BackupSelection, Recovery};
+use crate::backup::catalog::ahead::{self, Ahead, Records, terms};
+use crate::backup::reading::replay::{BackupSelection, Recovery};
 use crate::backup::{BackupMeta, RemoteBackups, is_lack_of_space};
 use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};

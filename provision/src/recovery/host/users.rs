@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::access::refusal;
 use super::rebuild::Rebuild;
-use crate::backup::catalog::{self, began_after, is_same_log};
-use crate::backup::is_lack_of_space;
-use crate::backup::replay::{BackupSelection, Recovery};
+use crate::backup::reading::replay::{BackupSelection, Recovery};
+use crate::backup::stored::{began_after, is_same_log};
+use crate::backup::{is_lack_of_space, ownership};
 use crate::command::guard::Consent;
 use crate::command::{CommandError, Hint};
 use crate::config::{Spec, StoragePrefix};
@@ -175,12 +175,12 @@ fn end_of_store(recovery: &Recovery<'_>, origin: StoragePrefix) -> Result<Option
     let all = recovery.repository.incarnations()?;
     let own = match all.iter().find(|store| is_same_log(store.id, origin)) {
         Some(own) => own,
-        None => match catalog::candidates(&recovery.host.possible_stores(&all), recovery.name)[..] {
+        None => match ownership::candidates(&recovery.host.possible_stores(&all), recovery.name)[..] {
             [only] => all.iter().find(|store| store.id == only.id).expect("it is one of them"),
             _ => return Ok(None),
         },
     };
-    let last = catalog::successor(&all, own.name().unwrap_or(recovery.name), own).unwrap_or(own);
+    let last = ownership::successor(&all, own.name().unwrap_or(recovery.name), own).unwrap_or(own);
     Ok(last.furthest_plan().as_ref().map(listed_source))
 }
 

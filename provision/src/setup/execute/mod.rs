@@ -20,7 +20,7 @@ use self::turn::Turn;
 use super::observe::status_with_leader;
 use super::plan::{Plan, Step};
 use super::{Checks, Converged, Request, founding};
-use crate::backup::ahead;
+use crate::backup::catalog::ahead;
 use crate::client::{self, MemberAddress, MemberClient, peer_address};
 use crate::clock;
 use crate::command::{CommandError, ErrorKind, Hint, shell_command};

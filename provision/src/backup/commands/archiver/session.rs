@@ -8,13 +8,14 @@ use serde_json::json;
 
 use super::shortening::{Maintenance, ROOM_MIN, no_room};
 use super::{ArchivedLog, Archiver, ArchiverRole, CHECK_INTERVAL, PHASE};
-use crate::backup::ahead::{self, Ahead, Records};
-use crate::backup::archive::{
-    self, ArchiveStore, EntryChecksum, IDLE_INTERVAL, Segment, SegmentChain, SegmentWriter, Shortenable, make_room,
-};
-use crate::backup::catalog::{BackupRepository, BaseBackup, HostIdentity, Incarnation, Lineage, Place};
-use crate::backup::store::StoreError;
-use crate::backup::{self, BackupError, BackupMeta, BackupName, LogIndex, UnixTime, clone_check};
+use crate::backup::catalog::ahead::{self, Ahead, Records};
+use crate::backup::catalog::{BackupRepository, clone_check};
+use crate::backup::making::{SegmentWriter, source};
+use crate::backup::ownership::{HostIdentity, Lineage, Place};
+use crate::backup::pruning::{Shortenable, make_room};
+use crate::backup::stored::archive::{self, ArchiveStore, EntryChecksum, IDLE_INTERVAL, Segment, SegmentChain};
+use crate::backup::stored::store::StoreError;
+use crate::backup::stored::{BackupError, BackupMeta, BackupName, BaseBackup, Incarnation, LogIndex, UnixTime};
 use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError, client_urls};
 use crate::clock;
 use crate::command::{CommandError, Failure};
@@ -285,7 +286,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         let others = self.member.members()?.into_iter().filter(|it| it.id != own);
         for url in others.flat_map(|other| client_urls(&other)) {
             let fill = || {
-                let mut source = backup::connect(&MemberAddress::new(spec, url))?;
+                let mut source = source::connect(&MemberAddress::new(spec, url))?;
                 let head = writer.head();
                 let mut log = source.log(head.last.0, EntryChecksum::encode(head.entry_checksum))?;
                 let deadline = clock::now() + MESSAGE_TIMEOUT;
@@ -325,7 +326,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
     fn store_entries(&mut self, address: &MemberAddress, writer: &mut SegmentWriter<'_>) -> Result<(), CommandError> {
         let spec = &self.archiver.configuration.spec;
         let interval = spec.backup.archive.interval.as_duration();
-        let mut source = backup::connect(address).map_err(BackupError::from)?;
+        let mut source = source::connect(address).map_err(BackupError::from)?;
         let mut checked_head = writer.head();
         let mut log = source
             .log(checked_head.last.0, EntryChecksum::encode(checked_head.entry_checksum))

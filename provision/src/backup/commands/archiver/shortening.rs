@@ -1,9 +1,10 @@
 //! Shortens a default archive in the backup directory, and makes the base backups of any archive.
 
 use super::Archiver;
-use crate::backup::archive::{ArchiveUsage, Shortenable};
+use crate::backup::catalog::LocalBackups;
 use crate::backup::commands::create::base_for_archive;
-use crate::backup::{BackupError, LocalBackups};
+use crate::backup::pruning::{ArchiveUsage, Shortenable};
+use crate::backup::stored::BackupError;
 use crate::client::MemberClient;
 use crate::command::CommandError;
 use crate::host::maintenance::lock::{ArchiverLock, LockAttempt, try_lock_maintenance, wait_for_maintenance_lock};
