@@ -32,6 +32,8 @@ use crate::clock::Deadline;
 use crate::command::runtime;
 use crate::config::Remote;
 
+/// The number of keys in a full page of a listing, in S3 and Google Cloud Storage. Azure has more.
+const PAGE_SIZE: usize = 1000;
 /// Timeout for reading a small object.
 const SMALL_READ_TIMEOUT: Duration = Duration::from_secs(300);
 /// Largest object that is read as a whole.
@@ -211,7 +213,7 @@ impl Store {
                 token: page.page_token.filter(|token| !token.is_empty()),
             })
         };
-        ranges::list(prefix, digits, fetch)?.map_or_else(|| self.list(prefix), Ok)
+        ranges::list(prefix, digits, PAGE_SIZE, fetch)?.map_or_else(|| self.list(prefix), Ok)
     }
 
     /// The objects below `prefix` whose keys sort after `key`, ordered by key. `key` includes the prefix, and need not

@@ -26,14 +26,15 @@ struct Listed {
 /// All objects of the directory `prefix`, ordered by key. `None` if the store does not list in that order, or ignores
 /// the start of a range. `fetch` gets the key after which the listing starts, and the token of the previous page.
 ///
-/// Most names should begin with a number of `digits` hexadecimal digits.
+/// Most names should begin with a number of `digits` hexadecimal digits. A full page has `page_size` objects.
 pub(super) fn list(
     prefix: &str,
     digits: usize,
+    page_size: usize,
     fetch: impl Fn(Option<&str>, Option<String>) -> Result<Page, StoreError> + Sync,
 ) -> Result<Option<Vec<Object>>, StoreError> {
     let Page { mut objects, token } = fetch(None, None)?;
-    let page_size = objects.len();
+    let page_size = page_size.max(objects.len());
     if token.is_none() {
         objects.sort_by(|left, right| left.key.cmp(&right.key));
         return Ok(Some(objects));
@@ -43,8 +44,12 @@ pub(super) fn list(
     }
 
     loop {
-        let page = &objects[objects.len() - page_size..];
-        let ranges = ranges_after(prefix, digits, &page[0].key, &page[page_size - 1].key);
+        // A store may end any page early, and a few keys say nothing about the pace of their numbers.
+        let last = &objects[objects.len() - 1].key;
+        let ranges = match objects.len().checked_sub(page_size) {
+            Some(first) => ranges_after(prefix, digits, &objects[first].key, last),
+            None => vec![(last.clone(), None)],
+        };
         for listed in map_concurrently(&ranges, |(after, until)| list_range(after, until.as_deref(), &fetch))? {
             let Some(listed) = listed else { return Ok(None) };
             let last = &objects[objects.len() - 1].key;
@@ -146,7 +151,7 @@ mod tests {
     }
 
     fn listed(fetch: impl Fn(Option<&str>, Option<String>) -> Page + Sync) -> Option<Vec<String>> {
-        let objects = list("log/", 4, |after, token| Ok(fetch(after, token))).expect("no failure")?;
+        let objects = list("log/", 4, PAGE_SIZE, |after, token| Ok(fetch(after, token))).expect("no failure")?;
         Some(objects.into_iter().map(|object| object.key).collect())
     }
 
@@ -175,6 +180,19 @@ mod tests {
         assert_eq!(found, Some(keys));
         assert_eq!(starts.into_inner() as u64, 1 + RANGES);
         assert!(pages.into_inner() as u64 <= 1 + 4 * RANGES);
+    }
+
+    #[test]
+    fn short_first_page_costs_one_request() {
+        let (keys, pages) = (steady(500), AtomicUsize::new(0));
+        let found = listed(|after, token| {
+            let is_first = pages.fetch_add(1, Ordering::Relaxed) == 0;
+            let mut page = page(&keys, after, token);
+            page.objects.truncate(if is_first { 1 } else { PAGE_SIZE });
+            page
+        });
+        assert_eq!(found, Some(keys));
+        assert_eq!(pages.into_inner(), 1 + 500 / PAGE_SIZE);
     }
 
     #[test]
