@@ -294,6 +294,20 @@ fn check_prefix(given: &Spanned<String>, validator: &mut Validator<'_>) -> Strin
     format!("{text}/")
 }
 
+/// Parses a public key: a post-quantum one, `age1pq1...`, or an X25519 one, `age1...`.
+#[expect(deprecated, reason = "existing configurations name X25519 recipients")]
+pub(crate) fn parse_recipient(text: &str) -> Result<Box<dyn age::Recipient>, &'static str> {
+    if is_post_quantum(text) {
+        Ok(Box::new(text.parse::<age::pq::Recipient>()?))
+    } else {
+        Ok(Box::new(text.parse::<age::x25519::Recipient>()?))
+    }
+}
+
+fn is_post_quantum(recipient: &str) -> bool {
+    recipient.starts_with("age1pq1")
+}
+
 fn check_recipients(raw: &RawRemote, validator: &mut Validator<'_>) {
     // A generated key would be lost with the host, so the operator has to choose.
     let Some(recipients) = &raw.encrypt_to else {
@@ -304,13 +318,15 @@ fn check_recipients(raw: &RawRemote, validator: &mut Validator<'_>) {
     };
     for recipient in recipients {
         let text = recipient.get_ref();
-        #[expect(deprecated, reason = "existing configurations name X25519 recipients")]
-        let parsed = text.parse::<age::x25519::Recipient>();
-        if let Err(why) = parsed {
+        if let Err(why) = parse_recipient(text) {
+            // A post-quantum key has 2,000 characters.
             let message = format!(
-                "backup.remote.encrypt_to has {text:?}, which is not an age recipient ({why}); create a key pair with provision backup keygen or age-keygen, which prints \"age1...\""
+                "backup.remote.encrypt_to has \"{text:.70}\", which is not an age recipient ({why}); create a key pair with provision backup keygen or age-keygen, which prints \"age1...\""
             );
             validator.reject(Some(recipient.span()), message);
+        } else if is_post_quantum(text) != is_post_quantum(recipients[0].get_ref()) {
+            let message = "backup.remote.encrypt_to has post-quantum and traditional keys, but age encrypts a file for only one kind";
+            validator.reject(Some(recipient.span()), message.to_owned());
         }
     }
     if recipients.len() > RECIPIENTS_MAX {

@@ -10,13 +10,13 @@ use age::x25519::Identity;
 use age::{Decryptor, Encryptor, IdentityFile};
 
 use crate::command::{Failure, Hint, shell_command};
-
-/// An X25519 public key, `age1...`.
-#[expect(deprecated, reason = "existing configurations name X25519 recipients")]
-type Recipient = age::x25519::Recipient;
+use crate::config::parse_recipient;
 
 /// Generates an X25519 key pair.
-#[expect(deprecated, reason = "backup.remote.encrypt_to accepts only X25519 recipients")]
+#[expect(
+    deprecated,
+    reason = "the age of Debian 12 and 13 cannot decrypt for a post-quantum key"
+)]
 pub(crate) fn generate_identity() -> Identity {
     Identity::generate()
 }
@@ -59,12 +59,12 @@ impl Failure for EncryptionError {
 /// # Errors
 /// When the header cannot be written.
 pub(crate) fn encrypt<W: Write>(recipients: &[String], output: W) -> std::io::Result<StreamWriter<W>> {
-    let recipients: Vec<Recipient> = recipients
+    let recipients: Vec<_> = recipients
         .iter()
-        .map(|text| text.parse::<Recipient>())
+        .map(|text| parse_recipient(text))
         .collect::<Result<_, _>>()
         .map_err(std::io::Error::other)?;
-    let recipients = recipients.iter().map(|one| one as &dyn age::Recipient);
+    let recipients = recipients.iter().map(|one| &**one);
     Encryptor::with_recipients(recipients)
         .map_err(std::io::Error::other)?
         .wrap_output(output)
@@ -136,5 +136,25 @@ mod tests {
         assert!(can_decrypt(&recipients, pair.to_string().expose_secret()));
         assert!(!can_decrypt(&recipients, other.to_string().expose_secret()));
         assert!(!can_decrypt(&recipients, "no identity"));
+    }
+
+    #[test]
+    fn post_quantum_key_is_accepted_but_not_beside_a_traditional_one() {
+        let pair = age::pq::Identity::generate();
+        let recipients = [
+            pair.to_public().to_string(),
+            generate_identity().to_public().to_string(),
+        ];
+        assert!(can_decrypt(&recipients[..1], pair.to_string().expose_secret()));
+
+        let check = |recipients: &[String]| {
+            let remote =
+                "kind = 's3', endpoint = 'https://s3.example.net', bucket = 'backups', credentials = 'credential:s3'";
+            let text = format!("backup.remote = {{ {remote}, encrypt_to = {recipients:?} }}");
+            crate::config::parse(&text, None).map_err(|issues| format!("{issues:?}"))
+        };
+        assert!(check(&recipients[..1]).is_ok());
+        assert!(check(&recipients).is_err_and(|text| text.contains("only one kind")));
+        assert!(check(&[recipients[0][..1500].to_owned()]).is_err_and(|text| text.contains("not an age recipient")));
     }
 }
