@@ -41,6 +41,31 @@ fn provisioner_features_use_only_those_listed_before_them() {
 }
 
 #[test]
+fn backup_imports_point_one_way_and_its_decisions_do_no_io() {
+    assert!(ordered_imports("provision/src/backup")["pruning"].contains("retention"));
+
+    let is_decision = |path: &Path| {
+        ["ownership", "retention"]
+            .iter()
+            .any(|name| path.starts_with(format!("provision/src/backup/{name}")))
+    };
+    for path in files(|path| is_decision(path) && is_production_code(path)) {
+        let code = read(&path);
+        for io in [
+            "::now()",
+            "crate::clock",
+            "crate::client",
+            "std::fs",
+            "std::thread",
+            "state_file",
+            "Repository",
+        ] {
+            assert!(!code.contains(io), "{} uses {io}", path.display());
+        }
+    }
+}
+
+#[test]
 fn image_builder_imports_point_one_way() {
     assert!(ordered_imports("provision/crates/image_builder/src")["bake"].contains("base"));
     assert!(acyclic_imports("provision/crates/image_builder/src/bake")["build"].contains("finish"));

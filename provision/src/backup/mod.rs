@@ -12,7 +12,7 @@ mod retention;
 pub(crate) mod stored;
 
 pub(crate) use catalog::{LocalBackups, ScratchDir, check_free_space, recorded_ca};
-pub(crate) use pruning::Displacement;
+pub(crate) use pruning::{Displacement, prunable_bytes};
 pub(crate) use reading::drill::{LastDrill, last_drill};
 #[cfg(test)]
 pub(crate) use stored::example_meta;

@@ -42,6 +42,11 @@ pub(crate) struct Retention {
 }
 
 impl Backup {
+    /// Whether the log is archived in the backup directory. With a bucket, the archive is there.
+    pub(crate) fn has_local_archive(&self) -> bool {
+        self.archive.enabled && self.remote.is_none()
+    }
+
     /// The number of backups that the retention keeps in the long run.
     pub(crate) fn kept_count(&self) -> u64 {
         const HOUR: u64 = 60;

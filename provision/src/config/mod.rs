@@ -44,7 +44,6 @@ mod url;
 mod validated;
 
 pub(crate) use applied::{APPLIED_HEADER, applied_settings, defaults_up_to_0_5_0};
-pub(crate) use archive::Archive;
 pub(crate) use backup::{Backup, Retention};
 pub(crate) use calendar::{Calendar, SCHEDULED_LOCK_WAIT, UNIT_GRACE};
 pub(crate) use check_id::{CheckId, Checks};

@@ -21,7 +21,6 @@ struct Protection {
 
 pub(crate) const CLUSTER_NAME: &str = "cluster.token";
 pub(crate) const TLS: &str = "tls.mode";
-pub(crate) const ARCHIVE: &str = "backup.archive";
 const ENCRYPTION: &str = "backup.remote.encrypt_to";
 const PROTECTIONS: [Protection; 6] = [
     Protection {
@@ -30,15 +29,10 @@ const PROTECTIONS: [Protection; 6] = [
         is_on: |spec| Some(spec.backup.enabled),
     },
     Protection {
-        key: ARCHIVE,
+        key: "backup.archive",
         name: "the log archive",
-        is_on: |spec| {
-            // A default archive needs no consent to go, and replaces a required one where the settings show that it runs.
-            let Backup { archive, remote, .. } = &spec.backup;
-            let runs_by_default =
-                archive.enabled && archive.is_default && (remote.is_some() || spec.data_disk.is_some());
-            (!runs_by_default).then_some(archive.is_required())
-        },
+        // The consent to turn off the backups covers their archive.
+        is_on: |spec| (spec.backup.enabled || spec.backup.archive.enabled).then_some(spec.backup.archive.enabled),
     },
     Protection {
         key: "backup.remote",
@@ -123,7 +117,7 @@ pub(crate) fn lost_encryption(wanted: &Spec) -> Option<SettingLoss> {
 fn shortened_settings(old: &Backup, new: &Backup) -> impl Iterator<Item = &'static str> {
     let (kept, keeps) = (old.retention, new.retention);
     let has_fewer_backups = keeps.hourly < kept.hourly || keeps.daily < kept.daily || keeps.weekly < kept.weekly;
-    let has_shorter_archive = old.archive.is_required() && new.archive.enabled && new.archive.keep < old.archive.keep;
+    let has_shorter_archive = old.archive.enabled && new.archive.enabled && new.archive.keep < old.archive.keep;
     let keys = [
         has_fewer_backups.then_some("backup.retention"),
         has_shorter_archive.then_some("backup.archive.keep"),
@@ -159,7 +153,7 @@ mod tests {
     fn change_is_a_loss_only_in_one_direction() {
         for (more, less, key) in [
             ("", "backup.enabled = false", "backup.enabled"),
-            ("backup.archive.enabled = true", "", "backup.archive"),
+            ("", "backup.archive.enabled = false", "backup.archive"),
             ("", "backup.retention = { daily = 1 }", "backup.retention"),
             ("", "listen.accept_unauthenticated = true", "tls.mode"),
             ("listen.client = ['https://0.0.0.0:2379']", "", "listen.client"),

@@ -396,6 +396,15 @@ pub(crate) struct Extended {
     pub(crate) bucket: Option<Observed<String>>,
     /// What the log archive can restore, or why it is not current.
     pub(crate) archive: Option<Observed<String>>,
+    /// Why the log archive is not current, if that is no failure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) archive_pause: Option<String>,
+    /// The Unix time from which on the current log archive can restore every second.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) restorable_since: Option<u64>,
+    /// Whether all of this host's backups share the data's disk.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_one_disk: bool,
     /// What the loss of the data's disk would cost, if no other member had the data.
     pub(crate) loss_without_members: Option<DiskLoss>,
     /// The file with the CA's key, unless the bucket is known to have that CA.

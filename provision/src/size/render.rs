@@ -201,7 +201,7 @@ fn disk(sizing: &Sizing) -> String {
         let place = if archive.is_included {
             "of that"
         } else {
-            "more, in a bucket or on a second disk"
+            "in the bucket"
         };
         text += &format!(". An archive of {span} takes up to {bytes} {place}");
     }

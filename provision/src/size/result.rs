@@ -200,7 +200,7 @@ pub(super) struct NeededMachine {
     /// In the busiest hour.
     pub(super) writes_per_second: f64,
     pub(super) disk_bytes_per_second: u64,
-    /// The free space for the server, all retained backups, a drill and a required archive.
+    /// The free space for the server, all retained backups, a drill or a recovery, and a local archive.
     pub(super) disk_bytes: u64,
     /// The free space with which the check `disk.free` is ok. The host then keeps fewer backups.
     pub(super) least_disk_bytes: u64,
@@ -215,7 +215,7 @@ pub(super) struct Archive {
     /// Before its compression.
     pub(super) bytes: u64,
     pub(super) seconds: u64,
-    /// Whether `disk_bytes` includes it. A default archive shortens itself instead.
+    /// Whether `disk_bytes` includes it. It does not if the archive is in a bucket.
     pub(super) is_included: bool,
 }
 
@@ -363,6 +363,7 @@ fn machine(advice: &Advice, spec: &Spec) -> NeededMachine {
     let (memory, disk, archive) = (advice.memory(spec), DiskUsage::of_new_host(), &spec.backup.archive);
     let whole_gibibytes = |size: ByteSize| ByteSize::from_gib(1).times(size.bytes().div_ceil(1 << 30)).bytes();
     let busiest = advice.projection.busiest;
+    let local_archive = advice.archive(spec).times(spec.backup.has_local_archive().into());
     NeededMachine {
         memory_bytes: nominal_memory(memory).bytes(),
         memory_reason: memory.basis.describe(),
@@ -373,13 +374,13 @@ fn machine(advice: &Advice, spec: &Spec) -> NeededMachine {
         syncs_per_second: advice.class.syncs,
         writes_per_second: busiest.writes,
         disk_bytes_per_second: (busiest.written_bytes * WRITE_AMPLIFICATION) as u64,
-        disk_bytes: whole_gibibytes(advice.capacity(&disk, spec)),
+        disk_bytes: whole_gibibytes(advice.capacity(&disk, spec).plus(local_archive)),
         least_disk_bytes: whole_gibibytes(disk.recommended_capacity(&advice.applied_to(spec))),
         backups: spec.backup.kept_count(),
         archive: archive.enabled.then(|| Archive {
             bytes: advice.archive(spec).bytes(),
             seconds: archive.keep.as_duration().as_secs(),
-            is_included: archive.is_required(),
+            is_included: spec.backup.has_local_archive(),
         }),
     }
 }

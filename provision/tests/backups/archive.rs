@@ -15,7 +15,7 @@ use crate::host::{Host, wait_for};
 use crate::member::{Member, single_member, start};
 use crate::s3_server::{S3Server, SECRET, credentials};
 
-const ARCHIVE: &str = "[backup]\narchive = { enabled = true, interval = \"1s\" }\n";
+const ARCHIVE: &str = "[backup]\narchive = { interval = \"1s\" }\n";
 
 pub(crate) fn now() -> u64 {
     let since = UNIX_EPOCH.elapsed();
@@ -209,8 +209,13 @@ fn clean_shutdown_flushes_the_archive() {
     let (_directory, mut member) = single_member(0, 0);
     let host = Host::for_member(&member, &ARCHIVE.replace("1s", "1h"));
     let state = host.path("state/archive.json");
+    let is_archiving = || {
+        std::fs::read_to_string(&state)
+            .ok()
+            .filter(|text| !text.contains("pause"))
+    };
     let mut archiver = Archiver::start(&host);
-    wait_for("the archiver", || state.exists().then_some(()));
+    wait_for("the archiver", is_archiving);
     member.fill(1, 1);
     let first = now() + 1;
     archiver.stop(Signal::SIGTERM);
@@ -218,7 +223,7 @@ fn clean_shutdown_flushes_the_archive() {
 
     std::fs::remove_file(&state).expect("removed");
     let _archiver = Archiver::start(&host);
-    wait_for("the archiver", || state.exists().then_some(()));
+    wait_for("the archiver", is_archiving);
     member.fill(1, 2);
     let second = now() + 1;
     member.stop(Signal::SIGTERM);

@@ -11,7 +11,7 @@ use nix::sys::statvfs::statvfs;
 
 use crate::archive::{Archiver, next_second};
 use crate::disaster::run;
-use crate::host::{Host, wait_for};
+use crate::host::{Host, run_command, wait_for};
 use crate::member::{Member, single_member};
 
 const MOUNT: &str = "/srv";
@@ -110,7 +110,14 @@ fn check_full_disk(mkfs: &str) {
 
     let created = host.backup_on_day(DAYS + 1, "create").expect(0);
     let size = created.result()["backup"]["size"].as_u64().expect("a size");
-    assert_eq!(count_gone(&before, &host) as u64, (size + 16 * MIB).div_ceil(size));
+
+    // Afterwards, more may give way to the room for a recovery.
+    let details = created.lines.iter().filter_map(|line| line["detail"].as_str());
+    let removals = details
+        .take_while(|text| !text.starts_with("saved"))
+        .filter(|text| text.starts_with("removed"));
+    assert_eq!(removals.count() as u64, (size + 16 * MIB).div_ceil(size));
+    assert!(count_gone(&before, &host) < before.len());
 }
 
 #[test]
@@ -183,8 +190,8 @@ fn snapshot_costs_one_backup_until_it_is_deleted() {
     host.backup_on_day(DAYS + 4, "create").expect(0);
 }
 
-/// A host whose backups are on `disk`, so that it has a default archive. It has one backup.
-fn host_with_default_archive(disk: &Disk) -> (tempfile::TempDir, Member, Host) {
+/// A host with one backup on `disk`.
+fn host_with_archive(disk: &Disk) -> (tempfile::TempDir, Member, Host) {
     let (dir, member) = single_member(1, 1_000_000);
     let host = Host::for_member(&member, "").with_backup_dir(&disk.backups(), "archive = { interval = \"1s\" }");
     host.backup("create", &[]).expect(0);
@@ -213,10 +220,10 @@ fn archive_state(host: &Host) -> serde_json::Value {
 
 #[test]
 #[ignore = "needs root"]
-fn default_archive_keeps_the_newest_writes_of_a_burst_that_is_larger_than_its_disk() {
+fn archive_keeps_the_newest_writes_of_a_burst_that_is_larger_than_its_disk() {
     prerequisites::require!(prerequisites::Need::Root);
     let disk = Disk::new("mkfs.ext4 -q -m 0");
-    let (_dir, mut member, host) = host_with_default_archive(&disk);
+    let (_dir, mut member, host) = host_with_archive(&disk);
     let before = host.names();
     disk.leave(120 * MIB);
     let mut archiver = Archiver::start(&host);
@@ -244,10 +251,10 @@ fn default_archive_keeps_the_newest_writes_of_a_burst_that_is_larger_than_its_di
 
 #[test]
 #[ignore = "needs root"]
-fn default_archive_gives_its_space_to_a_backup_and_resumes() {
+fn archive_gives_its_space_to_a_backup_reports_that_it_stops_and_resumes() {
     prerequisites::require!(prerequisites::Need::Root);
     let disk = Disk::new("mkfs.ext4 -q -m 0");
-    let (_dir, member, host) = host_with_default_archive(&disk);
+    let (_dir, member, host) = host_with_archive(&disk);
     let before = host.names();
     write_burst(&member, 60);
     host.backup("archive", &["--once"]).expect(0);
@@ -272,10 +279,31 @@ fn default_archive_gives_its_space_to_a_backup_and_resumes() {
     disk.free();
     disk.leave(MIB);
     let _archiver = Archiver::start(&host);
-    wait_for("the pause", || archive_state(&host)["pause"].as_str().map(drop));
-    let state = archive_state(&host);
-    assert!(state["problem"].is_null() && state["behind_seconds"] == 0, "{state}");
+    let problem = wait_for("the problem", || {
+        archive_state(&host)["problem"].as_str().map(str::to_owned)
+    });
+    assert!(problem.contains("not enough space for the log archive"), "{problem}");
+    assert_eq!(count_gone(&before, &host), 0, "it would not have helped");
 
     disk.free();
     wait_until_archived(&host);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn older_backups_give_way_to_the_room_for_a_recovery_as_the_plan_says() {
+    prerequisites::require!(prerequisites::Need::Root);
+    let disk = Disk::new("mkfs.ext4 -q -m 0");
+    let (_dir, _member, host) = host_with_backups(&disk);
+    let before = host.names();
+    disk.leave(30 * MIB);
+
+    let planned = run_command(host.backup_command_on_day(DAYS, "prune").arg("--plan")).expect(0);
+    assert_eq!(host.names(), before);
+    let removed = &planned.result()["removed"];
+    assert_eq!(*removed, serde_json::json!(before[..3]));
+    assert_eq!(
+        host.backup_on_day(DAYS, "prune").expect(0).result()["removed"],
+        *removed
+    );
 }

@@ -147,6 +147,10 @@ impl Host {
 
     /// Like [`Host::backup`], with a clock that is `days` ahead.
     pub(crate) fn backup_on_day(&self, days: u32, subcommand: &str) -> CommandOutput {
+        run_command(&mut self.backup_command_on_day(days, subcommand))
+    }
+
+    pub(crate) fn backup_command_on_day(&self, days: u32, subcommand: &str) -> Command {
         let library = format!(
             "/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1",
             std::env::consts::ARCH
@@ -154,11 +158,10 @@ impl Host {
         assert!(Path::new(&library).exists(), "install the Debian package libfaketime");
         let mut command = self.backup_command(subcommand);
         command.env("LD_PRELOAD", library).env("FAKETIME", format!("+{days}d"));
-        run_command(
-            command
-                .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
-                .env("FAKETIME_DISABLE_SHM", "1"),
-        )
+        command
+            .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
+            .env("FAKETIME_DISABLE_SHM", "1");
+        command
     }
 
     /// Runs `provision backup SUBCOMMAND ...`.

@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 
 use crate::archive::next_second;
 use crate::disaster::{FORCE, run, run_restore};
-use crate::host::{CommandOutput, Host, KEEP_ONE, flip_bit};
+use crate::host::{CommandOutput, Host, KEEP_ONE, flip_bit, wait_for};
 use crate::member::tool;
 use crate::member::{Member, cluster, single_member};
 use crate::s3_server::{S3Server, SECRET, credentials};
@@ -298,4 +298,49 @@ fn history_whose_keys_cannot_be_saved_is_given_up_only_with_consent() {
 
     recover(&host, &member, &[KEEP, CONFIRM, "--allow=discard:unsaved-keys"]).expect_text("stay only in the backups");
     expect_no_finding(&host, &member);
+}
+
+/// The member on the third disk gets a snapshot, after the others were rolled back or while it was only behind.
+fn archive_after_snapshot(is_rolled_back: bool) -> String {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=10"];
+    let mut members = cluster(dir.path(), &flags);
+    let host = Host::named(&members[2], "n3", "");
+    members[0].put("early", "x");
+    copy_disks(&mut members);
+    host.backup("archive", &["--once"]).expect(0);
+    members[0].put("lost", "x");
+    wait_for("the write", || members[2].get("lost"));
+    host.backup("archive", &["--once"]).expect(0);
+
+    members[2].stop(Signal::SIGTERM);
+    if is_rolled_back {
+        members[1].stop(Signal::SIGKILL);
+        roll_back(&mut members[..2]);
+    }
+    members[0].fill(100, 1);
+    members[0].put("late", "x");
+    members[2].restart();
+    members[2].wait_until_ready();
+    wait_for("the snapshot", || members[2].get("late"));
+
+    let archived = host.backup("archive", &["--once"]).expect(0).text();
+    if is_rolled_back {
+        assert_eq!(members[2].get("lost"), None);
+        expect_finding(&host, &members[2], "the log archive has writes");
+    }
+    archived
+}
+
+#[test]
+#[ignore = "slow"]
+fn archive_reports_the_writes_of_a_member_that_a_snapshot_has_replaced() {
+    for is_rolled_back in [true, false] {
+        let archived = archive_after_snapshot(is_rolled_back);
+        assert_eq!(
+            archived.contains("that the cluster lacks"),
+            is_rolled_back,
+            "{archived}"
+        );
+    }
 }

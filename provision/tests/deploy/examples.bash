@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # Compares the example output in the manual with what the commands of deploy/chains print.
 
-# Replaces what differs between runs: durations, times, IDs, commits, quantities, and which member leads. Names, addresses
-# and releases stay.
+# Replaces what differs between runs: durations, times, IDs, commits, quantities, which member leads, and whether a segment
+# follows the newest backup yet. Names, addresses and releases stay.
 mask_output() {
     sed -E -e 's/ +\([0-9][0-9a-z. ]*\)$//' \
         -e 's/\+[0-9]{14}\.g[0-9a-f]{8}//g' \
@@ -13,6 +13,7 @@ mask_output() {
         -e 's/ +/ /g; s/ [0-9]+\>([ ,]|$)/ N\1/g' \
         -e 's/ % (N (second|minute)s? ago|none)$/ % AGE/' \
         -e 's/N (keys|entries|entry|key)\>/N items/g' \
+        -e 's/ with the log archive \(/ (/' \
         -e 's/(backup of TIME), .*, N items/\1, N items/' \
         -e 's/\<(leader|follower)\>/ROLE/g' \
         -e 's/^Healthy, with warnings/Healthy/'

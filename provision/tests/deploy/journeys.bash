@@ -14,7 +14,7 @@ record() {
     operate "$1" "" "$2"
     {
         echo "\$ $2"
-        grep -vE '^(\.\.\. |warn +check |db-[0-9]  the |warn +restore .* undoes )' <<<"$OUTPUT" |
+        grep -vE '^(\.\.\. |warn +check |db-[0-9]  the |warn +restore .* undoes |Undo: )' <<<"$OUTPUT" |
             sed -E 's/(port 22|cannot be read): [A-Za-z ]+/\1/'
     } | mask_output >>"$WORK/transcript"
     printf '[exit code %s]\n\n' "$1" >>"$WORK/transcript"

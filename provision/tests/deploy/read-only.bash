@@ -109,7 +109,7 @@ read_only_login_changes_nothing_and_reads_no_secret() {
     write_lines db-1 /etc/systemd/system/holdfast.service.d/own.conf '[Service]' "Environment=AWS_SECRET_ACCESS_KEY=$CANARY"
     write_lines db-1 /etc/holdfast/provision.d/own.toml "# $CANARY" "server.flags.discovery-password = \"other-$CANARY\""
     on db-1 sh -c "echo $CANARY >/root/secret && systemctl daemon-reload"
-    before=$(fingerprint | grep -v /maintenance/archive)
+    before=$(fingerprint)
 
     propose
     read_only 8 "serves only" "ssh $login id -u"
@@ -133,7 +133,7 @@ read_only_login_changes_nothing_and_reads_no_secret() {
         [[ $OUTPUT != *'/root'* ]] || fail "the host has used a path of the query: $OUTPUT"
     done
 
-    diff <(echo "$before") <(fingerprint | grep -v /maintenance/archive) || fail "the read-only login has changed a host"
+    diff <(echo "$before") <(fingerprint) || fail "the read-only login has changed a host"
 
     write_lines db-1 /etc/holdfast/provision.d/own.toml "server.flags.discovery-password = $CANARY"
     query own.toml "$(request_query Inspect "log.level = 'warn'")"

@@ -355,7 +355,7 @@ damage_new_backup() {
 
 disable_archive() {
     on "$1" sed -i 's/^backup.archive = .*/backup.archive.enabled = false/' /etc/holdfast/provision.toml
-    expect 0 "" "$1" provision apply
+    expect 0 "" "$1" provision apply --allow disable:backup.archive
 }
 
 # archive_reaches SECOND

@@ -72,12 +72,13 @@ on_all() {
     done
 }
 
-# What a run that changes nothing must leave alone on all hosts.
+# What a run that changes nothing must leave alone on all hosts. The archiver writes its records at any time.
 fingerprint() {
     local node
     for node in "${NODES[@]}"; do
         on "$node" find /etc /usr/bin /usr/lib/systemd /var/lib -type f -not -path '*/preflight/*' -not -path '*/holdfast/member/*' \
-            -not -name clock.json -not -path '/var/lib/systemd/*' -not -path '/var/lib/sudo/*' -printf '%p %m %u %s %T@\n' | sort
+            -not -name clock.json -not -name machine.json -not -path '*/maintenance/*archive*' \
+            -not -path '/var/lib/systemd/*' -not -path '/var/lib/sudo/*' -printf '%p %m %u %s %T@\n' | sort
         on "$node" systemctl show --property=MainPID holdfast
     done
 }

@@ -11,9 +11,9 @@ use super::ahead;
 use super::machine::MachineRecord;
 use super::repository::BackupRepository;
 use crate::backup::catalog;
-use crate::backup::ownership::HostIdentity;
-use crate::backup::stored::archive::{ArchiveStore, EntryChecksum, IDLE_INTERVAL, Segment};
-use crate::backup::stored::{Author, BackupError, BackupMeta, UnixTime};
+use crate::backup::ownership::{HostIdentity, NewSegment, WriterCheck, next_segment_within};
+use crate::backup::stored::archive::{ArchiveStore, EntryChecksum, Segment};
+use crate::backup::stored::{Author, BackupError, BackupMeta, LogIndex, UnixTime};
 use crate::client::{LogPosition, MemberClient};
 use crate::clock::Deadline;
 use crate::config::{Backup, IncarnationId, Spec};
@@ -23,13 +23,9 @@ use crate::output::Output;
 
 /// The file in the maintenance directory with the end of the archive, as far as this disk knows it.
 const ARCHIVE_END_FILE: &str = "archive-end.json";
-/// How late a running archiver may store a segment.
-const SEGMENT_DELAY: Duration = Duration::from_secs(20);
 /// A long interval must not hold a command up for longer.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A margin for the delay between committing an entry and archiving it.
-const COMMIT_MARGIN: Duration = Duration::from_secs(5);
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What this machine is to the backups and the log archive of its incarnation.
@@ -77,7 +73,7 @@ pub(crate) fn run(
         has_writer = has_other_writer(repository.settings, &storage, head, &mut member, state, output)?;
     }
 
-    if is_doubtful || record.machine.may_be_clone_of(Some(incarnation)) {
+    if is_doubtful || record.machine.has_arrived_in(Some(incarnation)) {
         let stored = repository.incarnation(id)?;
         let metas = Vec::from_iter(stored.bases.iter().map(|base| &base.meta));
         let mut host = HostIdentity::new(spec, Some(&position), spec.data_dir.as_path(), state);
@@ -189,7 +185,7 @@ fn is_known(head: Segment, state: &Path) -> bool {
 }
 
 /// Whether the member's log has the last entry of `segment`, or has discarded it.
-fn has_entry(member: &mut MemberClient, segment: Segment) -> Result<bool, BackupError> {
+pub(crate) fn has_entry(member: &mut MemberClient, segment: Segment) -> Result<bool, BackupError> {
     let log = member.log(segment.last.0, EntryChecksum::encode(segment.entry_checksum));
     match log.and_then(|mut log| log.next(MESSAGE_TIMEOUT)) {
         Ok(_) => Ok(true),
@@ -213,18 +209,17 @@ fn has_other_writer(
     output: &Output,
 ) -> Result<bool, BackupError> {
     let start = member.position()?;
-    let is_alone = member.members().is_ok_and(|members| members.len() == 1);
+    let mut check = WriterCheck {
+        applied: LogIndex(start.applied_index),
+        applied_by: UnixTime(start.now),
+        is_alone: member.members().is_ok_and(|members| members.len() == 1),
+    };
     let verdict = watch(settings, storage, head, output, |segment| {
-        // An idle original stores segments which say that nothing was committed.
-        let denies_own_entries =
-            segment.last.0 < start.applied_index && segment.until > Some(UnixTime(start.now) + COMMIT_MARGIN);
-        if denies_own_entries || !has_entry(member, segment)? {
-            return Ok(Some(true));
-        }
-
-        // Two single members can begin their next term with the same entry.
-        let is_own = segment.last.0 >= start.applied_index && (!is_alone || is_known(segment, state));
-        Ok(is_own.then_some(false))
+        Ok(check.judge(NewSegment {
+            segment,
+            is_in_log: has_entry(member, segment)?,
+            is_known: is_known(segment, state),
+        }))
     })?;
     Ok(verdict == Some(true))
 }
@@ -245,22 +240,14 @@ fn watch<T>(
     output: &Output,
     mut judge: impl FnMut(Segment) -> Result<Option<T>, BackupError>,
 ) -> Result<Option<T>, BackupError> {
-    let wait_after = |segment: Segment| {
-        let mut pause = settings.archive.interval.as_duration();
-        if segment.end() + pause >= segment.to + IDLE_INTERVAL {
-            pause = pause.max(IDLE_INTERVAL);
-        }
-        (pause + SEGMENT_DELAY).saturating_sub(UnixTime::now().since(segment.end()))
-    };
+    let wait_after = |segment| next_segment_within(segment, settings.archive.interval.as_duration());
     let (first, limit) = (head, Deadline::within(WAIT_MAX));
     let mut deadline = Deadline::within(wait_after(head));
-    if !deadline.remaining().is_zero() {
-        output.progress(&format!(
-            "Waiting up to {} s to see whether another machine writes {}",
-            deadline.remaining().min(WAIT_MAX).as_secs(),
-            storage.display_location()
-        ));
-    }
+    output.progress(&format!(
+        "Waiting up to {} s to see whether another machine writes {}",
+        wait_after(head).min(WAIT_MAX).as_secs(),
+        storage.display_location()
+    ));
 
     while !deadline.remaining().is_zero() && !limit.remaining().is_zero() {
         std::thread::sleep(POLL_INTERVAL);

@@ -2,10 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use super::scratch::refuse_if_missing;
 use crate::backup::ownership::{Division, HostIdentity, Place};
 use crate::backup::stored::snapshot::{self, PART, remove_tree};
 use crate::backup::stored::{Author, BackupError, BackupInfo, BackupMeta, BackupName};
-use crate::config::{Spec, StoragePrefix};
+use crate::config::{ByteSize, Spec, StoragePrefix};
+use crate::desired::space::{DiskUsage, Shares};
+use crate::host::disk::measure::unshared_bytes;
 use crate::host::remove_if_present;
 use crate::paths;
 use crate::pki::RecordedCa;
@@ -82,6 +85,40 @@ impl<'a> LocalBackups<'a> {
 
     pub(crate) fn scratch(&self) -> PathBuf {
         scratch_path(self.dir, &self.author())
+    }
+
+    /// The bytes that this host's running or interrupted jobs take.
+    pub(crate) fn temporary_bytes(&self) -> Result<u64, BackupError> {
+        let own_part = format!(".{}{PART}", self.author().id);
+        let mut names = snapshot::file_names(self.dir)?;
+        names.retain(|name| name.ends_with(&own_part));
+        let parts = names.iter().map(|name| self.dir.join(name));
+        Ok(parts.chain([self.scratch()]).map(|path| unshared_bytes(&path)).sum())
+    }
+
+    /// The size of root's reserve, which a full file system does not show. The last backup has measured it.
+    pub(crate) fn measured_reserve(&self) -> Result<Option<u64>, BackupError> {
+        Ok(self
+            .own()?
+            .iter()
+            .rev()
+            .find_map(|backup| backup.meta.as_ref()?.reserved_bytes))
+    }
+
+    /// The shares of the directory's file system, with the stored files counted like those of other programs.
+    pub(crate) fn shares(&self) -> Result<Shares, BackupError> {
+        Ok(DiskUsage::without_backups(self.spec, self.dir)?.divide(self.spec))
+    }
+
+    /// Refuses a job for which `missing` bytes would have to be freed.
+    pub(crate) fn require(&self, shares: &Shares, missing: u64) -> Result<(), BackupError> {
+        refuse_if_missing(self.dir, missing, shares.server_growth().bytes())
+    }
+
+    /// Refuses a job whose temporary files of `size` would leave the server too little.
+    pub(crate) fn check_temporary(&self, size: ByteSize) -> Result<(), BackupError> {
+        let shares = self.shares()?;
+        self.require(&shares, shares.missing_to_run(size.bytes()))
     }
 
     /// Removes what this host's interrupted runs have left. The caller holds the lock, so no other run is using it.

@@ -14,4 +14,4 @@ mod scratch;
 pub(crate) use host::{ANCESTOR_FILE, forget_incarnations, record_incarnation, recorded_incarnations};
 pub(crate) use local::{LocalBackups, recorded_ca, scratch_path};
 pub(crate) use repository::{BackupRepository, Listings};
-pub(crate) use scratch::{ScratchDir, check_free_space, refuse_if_missing};
+pub(crate) use scratch::{ScratchDir, check_free_space};

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::backup::ownership::{HostIdentity, Lineage, Place, candidates};
-use crate::backup::stored::archive::{self, ArchiveStore, SegmentChain};
+use crate::backup::stored::archive::{self, ArchiveStore, Segment, SegmentChain};
 use crate::backup::stored::{
     BackupError, BackupInfo, BackupMeta, BackupName, BaseBackup, Incarnation, ListedBackups, RemoteBackupInfo,
     RemoteBackups, UnixTime, UnusableBackup, snapshot, start_of,
@@ -196,6 +196,16 @@ impl<'a> BackupRepository<'a> {
         let mut incarnation = Incarnation::new(id, remote.chain(local).collect(), chains, UnixTime::now());
         incarnation.unusable = unusable;
         Ok(incarnation)
+    }
+
+    /// The size of each segment of `id`. After [`BackupRepository::listing_once`], its chains come from the same listing.
+    pub(crate) fn segment_sizes(&self, id: StoragePrefix) -> Result<BTreeMap<Segment, u64>, BackupError> {
+        let sizes = self.storage(id)?.sizes()?;
+        if let Some(listed) = &self.listed_chains {
+            let chains = SegmentChain::all(&Vec::from_iter(sizes.keys().copied()));
+            listed.lock().unwrap_or_else(PoisonError::into_inner).insert(id, chains);
+        }
+        Ok(sizes)
     }
 
     fn chains(&self, id: StoragePrefix) -> Result<Vec<SegmentChain>, BackupError> {

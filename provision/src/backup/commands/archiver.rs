@@ -3,10 +3,11 @@
 //! It runs on every host. With a bucket, the leader's host writes the archive, and another host takes over if the
 //! archive falls behind; concurrent archivers do no harm. Without a bucket, each host keeps its own archive.
 //!
-//! A default archive pauses where a required one fails: without space, without timestamps, and while its member is down.
+//! It *pauses* while its member is down or the leader runs etcd. Everything else that stops it is a failure.
 
+mod rollback;
 mod session;
-mod shortening;
+mod upkeep;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,21 +18,21 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
 
+use super::create::base_for_archive;
 use crate::backup::catalog::ahead::Records;
 use crate::backup::catalog::clone_check::{self, Standing};
 use crate::backup::catalog::locations::BackupDirArguments;
 use crate::backup::catalog::{self, BackupRepository, LocalBackups};
 use crate::backup::making::source;
-use crate::backup::pruning::{DatabasePeak, Shortenable};
 use crate::backup::stored::archive::{self, Segment, SegmentChain};
 use crate::backup::stored::{BackupError, LogIndex};
 use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError};
 use crate::command::{CommandError, Failure, signals};
 use crate::config::StoragePrefix;
 use crate::exit_code::Exit;
-use crate::host::disk::backup_place::is_archived;
 use crate::host::maintenance;
 use crate::host::maintenance::ArchiveState;
+use crate::host::maintenance::lock::{ArchiverLock, LockAttempt, try_lock_maintenance, wait_for_maintenance_lock};
 use crate::invocation::arguments::{GlobalArguments, TestPaths};
 use crate::invocation::prepare::{Configuration, WhenMissing, configuration};
 use crate::output::{Output, StepStatus};
@@ -43,8 +44,8 @@ const PHASE: &str = "archive";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often to reread the configuration, check the progress of other hosts, and record the state.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a default archive waits before it looks for space again.
-const PAUSE: Duration = Duration::from_secs(5);
+/// How long a member that responds, or a running job, may hold the archive up before that is a failure.
+const PAUSE_MAX: Duration = Duration::from_secs(180);
 /// The maximum backoff after a storage error.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// Another host takes over when the archive lags by more than `interval` plus this duration.
@@ -81,11 +82,14 @@ struct Archiver<'a> {
     state: ArchiveState,
     /// The time at which the current series of failures started.
     failing: Option<Instant>,
+    /// The time from which on the current pause counts towards [`PAUSE_MAX`].
+    paused: Option<Instant>,
     /// The time and the error of the last failed backup attempt.
     backup_failed: Option<(Instant, String)>,
     /// Whether the failure to remove old segments has already been logged.
     has_reported_pruning: bool,
-    database_peak: DatabasePeak,
+    /// The name of the newest backup, and the largest size of the database since.
+    database_peak: (Option<String>, u64),
 }
 
 /// The reason why this host is the one that archives.
@@ -113,9 +117,10 @@ pub(crate) fn run(
         is_stopping: signals::catch_termination(STOP_TIMEOUT).map_err(host::file_error("handle", "signals"))?,
         state: recorded.ok().flatten().unwrap_or_default(),
         failing: None,
+        paused: None,
         backup_failed: None,
         has_reported_pruning: false,
-        database_peak: DatabasePeak::default(),
+        database_peak: (None, 0),
     };
     let mut backoff = POLL_INTERVAL;
     loop {
@@ -125,11 +130,11 @@ pub(crate) fn run(
             Ok(()) => continue,
             Err(error) => error,
         };
-        if archiver.may_pause() && is_cause_for_pause(&error) {
+        if archiver.may_pause_for(&error) {
             archiver.record_pause(error.to_string());
             archiver.sleep(match session::member_error(&error) {
                 Some(_) => POLL_INTERVAL,
-                None => PAUSE,
+                None => CHECK_INTERVAL / 2,
             });
             if is_last || archiver.has_new_configuration() {
                 return archiver.exit();
@@ -156,29 +161,6 @@ pub(crate) fn run(
     }
 }
 
-/// Whether `error` is no fault of the archive. A member that does not serve has findings and alerts of its own.
-fn is_cause_for_pause(error: &CommandError) -> bool {
-    use tonic::Code::{PermissionDenied, Unauthenticated};
-
-    match error.downcast_ref() {
-        Some(BackupError::Member(error)) => !matches!(
-            error,
-            MemberError::Tls(_)
-                | MemberError::Refused {
-                    code: PermissionDenied | Unauthenticated,
-                    ..
-                }
-        ),
-        Some(
-            BackupError::ArchivePaused(_)
-            | BackupError::InsufficientSpace { .. }
-            | BackupError::NoTimestamps
-            | BackupError::NewIncarnation,
-        ) => true,
-        _ => false,
-    }
-}
-
 /// The service does not fall back to the defaults, which neither encrypt nor use the bucket.
 fn read_configuration(global: &GlobalArguments, arguments: &ArchiveArguments) -> Result<Configuration, CommandError> {
     let when_missing = if arguments.once {
@@ -195,15 +177,54 @@ impl<'a> Archiver<'a> {
         self.arguments.once || self.is_stopping.load(Ordering::Relaxed)
     }
 
-    /// Whether this is the service of a default archive.
-    fn may_pause(&self) -> bool {
-        self.configuration.spec.backup.archive.is_default && !self.arguments.once
+    /// Whether `error` is no failure of the archive. A member that does not serve has findings and alerts of its own.
+    fn may_pause_for(&mut self, error: &CommandError) -> bool {
+        use tonic::Code::{PermissionDenied, Unauthenticated};
+
+        let now = clock::now();
+        match error.downcast_ref() {
+            _ if self.arguments.once => false,
+            Some(BackupError::Member(MemberError::Unreachable { .. }) | BackupError::NoTimestamps) => {
+                self.paused = None;
+                true
+            }
+            Some(BackupError::Member(
+                MemberError::Tls(_)
+                | MemberError::Refused {
+                    code: PermissionDenied | Unauthenticated,
+                    ..
+                },
+            )) => false,
+            Some(BackupError::Member(_) | BackupError::NewIncarnation | BackupError::ArchiveWaitsForJob) => {
+                now - *self.paused.get_or_insert(now) < PAUSE_MAX
+            }
+            _ => false,
+        }
     }
 
-    /// Whether a default archive would be lost together with the data.
-    fn is_idle(&self) -> bool {
-        let spec = &self.configuration.spec;
-        self.may_pause() && !is_archived(spec, self.arguments.backup_dir.dir(spec))
+    /// Takes the maintenance lock. The service does not wait for it, because it could archive nothing meanwhile.
+    fn try_lock(&self) -> Result<Option<ArchiverLock>, CommandError> {
+        let state = &self.arguments.test_paths.state_dir;
+        let lock = if self.arguments.once {
+            let timeout = self.configuration.spec.backup.timeout.as_duration();
+            wait_for_maintenance_lock(state, timeout, self.output)?
+        } else if let LockAttempt::Acquired(lock) = try_lock_maintenance(state, true)? {
+            lock
+        } else {
+            return Ok(None);
+        };
+        Ok(Some(ArchiverLock::new(state, lock)))
+    }
+
+    /// The caller holds the maintenance lock.
+    fn make_base(&mut self) -> Result<(), CommandError> {
+        if self.state.problem.is_none() && !self.arguments.once {
+            self.record_pause("it makes a backup to continue from".to_owned());
+        }
+        let ArchiveArguments {
+            backup_dir, test_paths, ..
+        } = self.arguments;
+        base_for_archive(self.configuration, backup_dir, test_paths, self.output)
     }
 
     fn local_backups(&self) -> LocalBackups<'a> {
@@ -245,18 +266,9 @@ impl<'a> Archiver<'a> {
 
     /// Waits until this host should be the archiver, then archives the log until that is no longer the case.
     fn run_session(&mut self) -> Result<(), CommandError> {
-        if self.is_idle() {
-            let text = "the log is not archived while the backups are on the data's file system";
-            self.output.log(StepStatus::Ok, PHASE, text, json!({}));
-            while self.is_idle() && !self.must_exit() {
-                self.sleep(CHECK_INTERVAL);
-            }
-            return Ok(());
-        }
-
         let address = MemberAddress::local(&self.configuration.spec);
         let mut member = source::connect(&address).map_err(BackupError::from)?;
-        self.require_own_archive(&mut member)?;
+        self.require_own_archive()?;
         match self.await_turn(&mut member)? {
             Some((role, position)) => session::run(self, member, role, &position),
             None => Ok(()),
@@ -264,7 +276,7 @@ impl<'a> Archiver<'a> {
     }
 
     /// Fails while another machine with a copy of this host's disk writes the archive.
-    fn require_own_archive(&mut self, member: &mut MemberClient) -> Result<(), CommandError> {
+    fn require_own_archive(&mut self) -> Result<(), CommandError> {
         let local = self.local_backups();
         let repository = BackupRepository::open(&local.spec.backup, local.dir, self.output.bar(PHASE))?;
         match clone_check::run(local.spec, &repository, local.state, self.output)? {
@@ -273,8 +285,7 @@ impl<'a> Archiver<'a> {
             Standing::Clone => {
                 // The original learns of its clone from a backup.
                 if self.backup_failed.is_none() && local.own()?.is_empty() {
-                    let mut maintenance = shortening::Maintenance::new(self, member);
-                    let made = maintenance.try_lock()?.then(|| maintenance.make_base());
+                    let made = self.try_lock()?.map(|_lock| self.make_base());
                     self.backup_failed = made
                         .and_then(Result::err)
                         .map(|error| (clock::now(), error.to_string()));
@@ -358,6 +369,9 @@ impl<'a> Archiver<'a> {
         if let Some(problem) = problem.as_ref().filter(|_| is_new && !self.arguments.once) {
             self.warn(problem);
         }
+        if problem.is_none() {
+            self.paused = None;
+        }
         self.failing = problem.as_ref().map(|_| self.failing.unwrap_or_else(clock::now));
         let failing_since = problem.as_ref().map(|_| self.state.failing_since.unwrap_or(now));
         self.state = ArchiveState {
@@ -370,7 +384,7 @@ impl<'a> Archiver<'a> {
         self.write_state();
     }
 
-    /// Like [`Archiver::record`], for a default archive that waits. No alert fires for it.
+    /// Like [`Archiver::record`], for a pause. No alert fires for it.
     fn record_pause(&mut self, reason: String) {
         let now = clock::unix_seconds();
         if self.state.pause.as_ref() != Some(&reason) {

@@ -15,7 +15,9 @@ use crate::backup::catalog::{BackupRepository, Listings, LocalBackups, clone_che
 use crate::backup::making::source::{self, SnapshotSource};
 use crate::backup::making::{self, BackupOptions, CreatedBackup, NameSlot};
 use crate::backup::ownership::HostIdentity;
-use crate::backup::pruning::{prune_bucket, prune_dir};
+use crate::backup::pruning::{Demand, displaced_backups, make_space, prune_bucket, prune_dir, space_after};
+use crate::backup::retention::{NextBackup, Scope};
+use crate::backup::stored::snapshot::Mark;
 use crate::backup::stored::store::StoreError;
 use crate::backup::stored::{Author, BackupError, BackupInfo, BackupMeta, RemoteBackups};
 use crate::client::{MemberAddress, MemberClient};
@@ -84,7 +86,7 @@ enum Occasion {
     Regular,
     BeforeChange,
     BeforeUpgrade,
-    ForDefaultArchive,
+    ForArchive,
 }
 
 pub(super) fn run(
@@ -182,11 +184,7 @@ fn save_locally(
         ..CreateArguments::new(None, true)
     };
     let _lock = wait_for_maintenance_lock(&arguments.test_paths.state_dir, lock_wait, output)?;
-    let path = save(configuration, &arguments, endpoint, occasion, output)?.path;
-    if occasion == Occasion::BeforeUpgrade {
-        making::before_upgrade::mark(&path)?;
-    }
-    Ok(path)
+    Ok(save(configuration, &arguments, endpoint, occasion, output)?.path)
 }
 
 /// Makes the base backup of a log archive. The caller holds the maintenance lock.
@@ -206,15 +204,8 @@ pub(super) fn base_for_archive(
         check_only: false,
         test_paths: test_paths.clone(),
     };
-    let spec = &configuration.spec;
-    let occasion = if spec.backup.archive.is_default {
-        Occasion::ForDefaultArchive
-    } else {
-        Occasion::Regular
-    };
-    let saved = save(configuration, &arguments, &MemberAddress::local(spec), occasion, output)?;
-    let local = backup_dir.backups(spec, test_paths);
-    Ok(local.mark_base(&saved.path, saved.backup.storage_prefix())?)
+    let endpoint = MemberAddress::local(&configuration.spec);
+    save(configuration, &arguments, &endpoint, Occasion::ForArchive, output).map(drop)
 }
 
 /// [`before_change`] may have created files before the service account existed. This gives those files the owner of
@@ -315,15 +306,13 @@ fn save(
         bar: &bar,
     };
 
-    // An upgrade or a restore must not cost older backups. The next regular one gives the server its share back.
     let size = client.status().map_err(BackupError::from)?.size;
-    let id = client.position().map_err(BackupError::from)?.storage_prefix();
-    let displaced = if occasion != Occasion::Regular || space.follows_restore(id, 1)? {
-        space.check_headroom(size, output)?;
-        None
+    let next = if precedes_change {
+        NextBackup::BeforeChange(size)
     } else {
-        Some(space.prepare_backup(size, output)?)
+        NextBackup::Regular(size)
     };
+    let mut removed = make_space(space, next, output)?;
 
     let created = match making::create_confirmed(spec, &mut client, &backup_job) {
         Err(BackupError::SuspectSource { name, why: damage })
@@ -355,37 +344,49 @@ fn save(
         let text = "no majority has confirmed this backup, so older confirmed ones are kept. See: provision members";
         output.log(StepStatus::Warning, PHASE, text, json!({}));
     }
-    // The backup itself is good, and must still leave the host.
-    if let Some(displaced) = displaced
-        && let Err(error) = space.finish_backup(ByteSize::from_bytes(meta.size), displaced, output)
+
+    // The first backup of a store counts as a regular one, whoever has made it.
+    let is_other_backup =
+        |other: &BackupMeta| other.name != meta.name && other.storage_prefix() == meta.storage_prefix();
+    if occasion == Occasion::BeforeUpgrade {
+        Mark::BeforeUpgrade.set(&path)?;
+    } else if occasion == Occasion::ForArchive
+        && remote.is_none()
+        && space
+            .own()?
+            .iter()
+            .filter_map(BackupInfo::verified_meta)
+            .any(is_other_backup)
     {
-        output.log(
-            StepStatus::Warning,
-            PHASE,
-            &format!("older backups could not be removed: {error}"),
-            json!({}),
-        );
+        Mark::ArchiveBase.set(&path)?;
+    }
+
+    // Now that the backup is verified, its predecessor may give way too. A failure must not keep the backup from the bucket.
+    if !precedes_change {
+        let pruned = prune_dir(space, Demand::default(), Scope::OnlyIfShort, output).and_then(|pruned| {
+            removed.extend(pruned.removed);
+            let meets_retention = occasion == Occasion::Regular && displaced_backups(&removed).is_empty();
+            if meets_retention && space.is_configured_dir() {
+                space.forget_displacement()
+            } else {
+                Ok(())
+            }
+        });
+        if let Err(error) = pruned {
+            let text = format!("older backups could not be removed: {error}");
+            output.log(StepStatus::Warning, PHASE, &text, json!({}));
+        }
     }
 
     let uploaded = remote.map(|remote| upload(spec, remote, &path, &meta, backup_job.deadline, output));
     if let Some(Err(error)) = &uploaded {
         // A full bucket refuses every upload until something is removed. The upload's error is the one to report.
-        if matches!(
-            error.downcast_ref(),
-            Some(BackupError::Remote(StoreError::Refused { .. }))
-        ) {
-            for name in prune_bucket(space, meta.storage_prefix(), output).unwrap_or_default() {
-                output.log(
-                    StepStatus::Changed,
-                    PHASE,
-                    &format!("removed {name} from the remote"),
-                    json!({ "name": name }),
-                );
-            }
+        if let Some(BackupError::Remote(refusal @ StoreError::Refused { .. })) = error.downcast_ref() {
+            let _ = prune_bucket(space, meta.storage_prefix(), space_after(refusal), output);
         }
         // The local backup is valid even though the upload failed. Prune, so that local backups do not fill the disk
         // while the remote is unavailable.
-        prune_dir(space, output)?;
+        prune_dir(space, Demand::default(), Scope::All, output)?;
     }
     let uploaded = uploaded.transpose()?;
     Ok(SavedBackup {

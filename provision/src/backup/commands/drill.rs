@@ -20,7 +20,6 @@ use crate::command::{CommandError, Failure};
 use crate::config::{ByteSize, Remote, Spec};
 use crate::desired::space::with_drill_log;
 use crate::exit_code::Exit;
-use crate::host::disk::backup_place::is_archived;
 use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance};
 use crate::host::maintenance::report::deferred;
 use crate::invocation::arguments::TestPaths;
@@ -29,16 +28,12 @@ use crate::paths;
 
 /// The phase label of this command's log lines.
 const PHASE: &str = "drill";
-/// The log archive must have caught up with a backup within this many seconds plus the archive interval.
-const ARCHIVE_DELAY_MAX: u64 = 300;
 
 /// Why the log archive has failed a drill.
 #[derive(Debug, thiserror::Error)]
 enum ReplayFailure {
     #[error("the newest data cannot be restored: {why}")]
     EndUnreachable { why: Unrestorable },
-    #[error("no point in time after this backup can be restored")]
-    NothingAfterBackup,
     #[error("the hash at revision {revision} is {restored}, but the member has {hash}")]
     Hash { revision: i64, restored: u32, hash: u32 },
     #[error("{}", .0.with_advice())]
@@ -123,12 +118,6 @@ fn test_newest_backup(
     output: &Output,
 ) -> Result<(), BackupError> {
     let local = arguments.backup_dir.backups(spec, &arguments.test_paths);
-    if local.has_default_archive()
-        && let Some(newest) = local.own()?.last()
-    {
-        let needed = with_drill_log(ByteSize::from_bytes(newest.size)).bytes();
-        local.yield_archive(&|shares| shares.missing_to_run(needed), output)?;
-    }
     let (dir, local_backups) = (local.dir, local.relied_on()?);
     let newest = local_backups.iter().rev().find_map(|backup| backup.verified_meta());
     let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
@@ -181,11 +170,11 @@ fn test_newest_backup(
             drill.revision = contents.revision;
             drill.keys = contents.keys;
             drill.hash = contents.key_hash.hash;
-            if is_archived(spec, dir) && can_decrypt_archive(spec) {
+            if spec.backup.archive.enabled && can_decrypt_archive(spec) {
                 drop(scratch);
                 let verdict = match test_point_in_time_restore(spec, arguments, &meta, deadline, output) {
-                    // No space is planned for the test of a default archive.
-                    Err(error @ BackupError::InsufficientSpace { .. }) if spec.backup.archive.is_default => {
+                    // The segments in a bucket may be larger than the disk.
+                    Err(error @ BackupError::InsufficientSpace { .. }) => {
                         let text = format!("the log archive was not tested: {error}");
                         output.log(StepStatus::Warning, PHASE, &text, json!({}));
                         Ok(None)
@@ -226,20 +215,13 @@ fn test_point_in_time_restore(
     let id = meta.storage_prefix();
     let incarnation = recovery.repository.incarnation(id)?;
 
-    // A default archive may have paused for lack of space, or be waiting for its next base backup.
-    let is_required = spec.backup.archive.is_required();
+    // The archiver closes a gap with its next backup, and `status` reports the gap until then.
     if let Err(why) = incarnation.plan_to_end()
-        && why != Unrestorable::NoBackup
-        && (is_required || why != Unrestorable::Gap)
+        && !matches!(why, Unrestorable::NoBackup | Unrestorable::Gap)
     {
         return Ok(Err(ReplayFailure::EndUnreachable { why }));
     }
     let spans = to_seconds(&incarnation.spans());
-    let is_overdue = clock::unix_seconds()
-        > meta.unix_seconds() + ARCHIVE_DELAY_MAX + spec.backup.archive.interval.as_duration().as_secs();
-    if is_required && is_overdue && spans.last().is_none_or(|span| *span.end() < meta.usable_from().0) {
-        return Ok(Err(ReplayFailure::NothingAfterBackup));
-    }
     let count: u64 = spans.iter().map(|span| span.end() - span.start() + 1).sum();
     let random = getrandom::u64().unwrap_or_default() % count.max(1);
     let second = spans.into_iter().flatten().nth(random as usize);

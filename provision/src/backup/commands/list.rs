@@ -16,7 +16,6 @@ use crate::backup::stored::{BackupInfo, Incarnation, RemoteBackupInfo, RemoteBac
 use crate::command::{CommandError, ErrorKind};
 use crate::config::{ByteSize, Spec, StoragePrefix};
 use crate::exit_code::Exit;
-use crate::host::disk::backup_place::is_archived;
 use crate::invocation::arguments::{ClusterArgument, ClusterCall, TestPaths};
 use crate::output::{Output, StepStatus};
 
@@ -132,8 +131,8 @@ pub(crate) fn run(spec: &Spec, arguments: &ListArguments, output: &Output) -> Re
     output.line(&format!("{} in {location}{exceptions}", pluralize(count, "backup")));
 
     let mut spans = Vec::new();
-    let is_archived = is_archived(spec, directory);
-    if is_archived || arguments.remote {
+    let is_archived = spec.backup.archive.enabled;
+    if is_archived || arguments.remote || spec.backup.remote.is_none() {
         let mut recovery = Recovery::open(spec, directory, spec.data_dir.as_path(), &arguments.test_paths, output)?;
         recovery.repository = recovery.repository.listing_once(&listings);
         for incarnation in &incarnations(&recovery, arguments.remote)? {

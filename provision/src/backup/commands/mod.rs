@@ -32,8 +32,8 @@ pub(crate) enum BackupCommand {
     List(list::ListArguments),
     /// Read and open backups completely; a damaged one is no longer treated as a valid backup
     Verify(verify::VerifyArguments),
-    /// Remove the backups that the configured retention does not keep; never the last verified one, and never after a
-    /// failed backup
+    /// Remove the backups and the parts of the log archive that the settings or the space do not keep; never the newest
+    /// verified backup
     Prune(prune::PruneArguments),
     /// Restore the newest backup into a test member on loopback, compare the content, and record the result
     Drill(drill::DrillArguments),

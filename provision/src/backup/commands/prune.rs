@@ -1,5 +1,4 @@
-//! `provision backup prune`: removes the backups that the retention does not keep, or that take the server's
-//! share of the disk.
+//! `provision backup prune`: shows or executes the plans for the directory and for the bucket.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +10,11 @@ use serde_json::json;
 
 use super::common::PHASE;
 use crate::backup::catalog::LocalBackups;
+use crate::backup::catalog::ahead::Records;
 use crate::backup::catalog::locations::BackupDirArguments;
 use crate::backup::ownership::HostIdentity;
-use crate::backup::pruning::{expired_in_dir, plan_for_bucket, plan_for_dir, prune_bucket, prune_dir};
-use crate::backup::retention::{KeepReason, PrunePlan};
+use crate::backup::pruning::{Demand, plan_for_bucket, plan_for_dir, prune_bucket, prune_dir};
+use crate::backup::retention::{Item, KeepReason, Protection, Scope, Space, Subject, Verdict};
 use crate::backup::stored::{BackupError, BackupInfo, BackupMeta, RemoteBackups, snapshot};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Spec, StoragePrefix};
@@ -31,7 +31,7 @@ use crate::paths;
 pub(crate) struct PruneArguments {
     #[command(flatten)]
     backup_dir: BackupDirArguments,
-    /// Print what would be removed and why each other backup stays, and remove nothing
+    /// Print what would be removed and why the rest stays, and remove nothing
     #[arg(long, visible_alias = "dry-run")]
     plan: bool,
     /// Do not prune backup.remote
@@ -53,6 +53,19 @@ pub(crate) struct PrunedBackups {
     /// With `--plan`: the backups that stay, in the directory and in the bucket.
     #[serde(skip_serializing_if = "Option::is_none")]
     staying: Option<Vec<StayingBackup>>,
+    /// The parts of the log archive that go, and with `--plan` also those that stay.
+    archive: Vec<ArchivePart>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ArchivePart {
+    /// The times at which its first and its last segment end, in RFC 3339 format and UTC.
+    from: String,
+    until: String,
+    bytes: u64,
+    is_remote: bool,
+    /// `expired` or `displaced` if it goes, and otherwise why it stays.
+    reason: Verdict,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -70,9 +83,9 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
     }
     let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
     let space = arguments.backup_dir.backups(spec, &arguments.test_paths);
-    let shares = space.shares()?;
+    let plan = plan_for_dir(space, Demand::default())?;
     let next_backup = space.own()?.last().map_or(0, |newest| newest.size);
-    let lacks_space = shares.missing_to_run(next_backup) > 0 || shares.missing_to_keep(0) > 0;
+    let lacks_space = plan.is_short || space.shares()?.missing_to_run(next_backup) > 0;
 
     // A bucket that responds may refuse backups because it is full.
     let responds = |remote| RemoteBackups::open(remote, output.bar(PHASE)).is_ok_and(|it| it.clusters().is_ok());
@@ -83,83 +96,107 @@ pub(super) fn run(spec: &Spec, arguments: &PruneArguments, output: &Output) -> R
         return Err(refusal);
     }
 
-    let (status, word) = if arguments.plan {
-        (StepStatus::Pending, "would remove")
+    if plan
+        .items
+        .iter()
+        .any(|item| item.verdict == Verdict::Stays(KeepReason::UnreadableRecord))
+        && let Protection::Unknown(why) = Records::protection(space.dir, || space.host().incarnation)
+    {
+        let text = format!("no backup is removed, because a record of a rollback cannot be read: {why}");
+        output.log(StepStatus::Warning, PHASE, &text, json!({}));
+    }
+
+    // A run has only the items that it has removed.
+    let count = space.own()?.len();
+    let in_dir = if arguments.plan {
+        show(&plan.items, ["", ""], output);
+        plan.items
     } else {
-        (StepStatus::Changed, "removed")
+        space.remove_leftovers()?;
+        prune_dir(space, Demand::default(), Scope::All, output)?.removed
     };
-    let show = |names: &[String], place: &str| {
-        for name in names {
-            output.log(status, PHASE, &format!("{word} {name}{place}"), json!({ "name": name }));
+    let in_bucket = match remote.and(own_incarnation(space)?) {
+        Some(id) if arguments.plan => {
+            let items = plan_for_bucket(space, id, Space::Unknown, output)?.items;
+            show(&items, [" from the remote", " in the remote"], output);
+            items
         }
+        Some(id) => prune_bucket(space, id, Space::Unknown, output)?,
+        None => Vec::new(),
     };
 
-    let mut staying = Vec::new();
-    let mut show_reasons = |plan: &PrunePlan, is_remote: bool, displaced: &[String]| {
-        let place = if is_remote { " in the remote" } else { "" };
-        for (name, reason) in plan.kept() {
-            let name = name.to_string();
-            if !displaced.contains(&name) {
-                let text = format!("{name} stays{place}: {reason}");
-                output.log(StepStatus::Ok, PHASE, &text, json!({ "name": name, "reason": reason }));
+    let mut result = PrunedBackups {
+        removed: removed_backups(&in_dir),
+        removed_from_remote: removed_backups(&in_bucket),
+        kept: 0,
+        staying: arguments.plan.then(Vec::new),
+        archive: Vec::new(),
+    };
+    result.kept = count.saturating_sub(result.removed.len());
+    for (items, is_remote) in [(in_dir, false), (in_bucket, true)] {
+        items.iter().for_each(|item| result.add(item, is_remote));
+    }
+
+    // A count of zero would contradict the lines above it: those of the bucket, or of the archive.
+    let (removed, kept) = (result.removed.len(), result.kept);
+    let text = match (removed, arguments.plan) {
+        (0, _) => format!("{} kept", pluralize(kept, "local backup")),
+        (_, true) => format!("would remove {}, {kept} kept", pluralize(removed, "local backup")),
+        (_, false) => format!("removed {}, {kept} kept", pluralize(removed, "local backup")),
+    };
+    output.log(
+        StepStatus::Ok,
+        PHASE,
+        &text,
+        json!({ "removed": removed, "kept": kept }),
+    );
+    output.result(result);
+    Ok(Exit::Done)
+}
+
+impl PrunedBackups {
+    fn add(&mut self, item: &Item, is_remote: bool) {
+        match (&item.subject, item.verdict, &mut self.staying) {
+            (Subject::Part(part), reason, _) => {
+                let ([from, until], bytes) = (part.times().map(|time| time.to_string()), item.bytes);
+                self.archive.push(ArchivePart {
+                    from,
+                    until,
+                    bytes,
+                    is_remote,
+                    reason,
+                });
+            }
+            (Subject::Backup { name, .. }, Verdict::Stays(reason), Some(staying)) => {
+                let name = name.to_string();
                 staying.push(StayingBackup {
                     name,
                     is_remote,
                     reason,
                 });
             }
+            (Subject::Backup { .. }, ..) => {}
         }
-    };
+    }
+}
 
-    let count = space.own()?.len();
-    let removed = if arguments.plan {
-        let plan = plan_for_dir(space)?;
-        let mut expired = plan.expired().names();
-        show(&expired, "");
-        let mut displaced = Vec::from_iter(space.in_servers_share()?.iter().map(|(backup, _)| backup.to_string()));
-        displaced.retain(|name| !expired.contains(name));
-        show(
-            &displaced,
-            " for lack of space, although backup.retention would keep it",
-        );
-        show_reasons(&plan, false, &displaced);
-        expired.extend(displaced);
-        expired
-    } else {
-        if lacks_space {
-            space.remove_leftovers()?;
-        }
-        let mut removed = prune_dir(space, output)?;
-        removed.extend(space.return_servers_share(output)?);
-        removed
-    };
-    let removed_remotely = match remote.and(own_incarnation(space)?) {
-        Some(id) if arguments.plan => {
-            let plan = plan_for_bucket(space, id, output)?;
-            show_reasons(&plan, true, &[]);
-            plan.expired().names()
-        }
-        Some(id) => prune_bucket(space, id, output)?,
-        None => Vec::new(),
-    };
-    show(&removed_remotely, " from the remote");
+/// Prints the verdicts of a plan.
+fn show(items: &[Item], [from_place, in_place]: [&str; 2], output: &Output) {
+    for item in items {
+        let (status, text) = match item.verdict {
+            Verdict::Stays(reason) => (StepStatus::Ok, format!("{} stays{in_place}: {reason}", item.subject)),
+            _ => (
+                StepStatus::Pending,
+                format!("would remove {}{from_place}{}", item.subject, item.cause()),
+            ),
+        };
+        output.log(status, PHASE, &text, item.facts());
+    }
+}
 
-    let kept = count.saturating_sub(removed.len());
-    // A count of zero would contradict the lines above it: those of the bucket, or of a backup that has made space.
-    let text = if removed.is_empty() {
-        format!("{} kept", pluralize(kept, "local backup"))
-    } else {
-        format!("{word} {}, {kept} kept", pluralize(removed.len(), "local backup"))
-    };
-    let facts = json!({ "removed": removed.len(), "kept": kept });
-    output.log(StepStatus::Ok, PHASE, &text, facts);
-    output.result(PrunedBackups {
-        removed,
-        removed_from_remote: removed_remotely,
-        kept,
-        staying: arguments.plan.then_some(staying),
-    });
-    Ok(Exit::Done)
+fn removed_backups(items: &[Item]) -> Vec<String> {
+    let removed = items.iter().filter(|item| !item.stays());
+    removed.filter_map(|item| Some(item.backup()?.to_string())).collect()
 }
 
 /// The backups that a run with `spec` would remove now, by their paths or their names in the bucket.
@@ -169,13 +206,12 @@ pub(crate) fn expired_backups(spec: &Spec, output: &Output) -> Result<BTreeSet<S
         return Ok(BTreeSet::new());
     }
 
-    let local = expired_in_dir(LocalBackups::configured(spec))?.names();
+    let local = removed_backups(&plan_for_dir(LocalBackups::configured(spec), Demand::default())?.items);
     let mut expired: BTreeSet<String> = local.iter().map(|name| dir.join(name).display().to_string()).collect();
 
     if let Some(id) = own_incarnation(LocalBackups::configured(spec))? {
-        let remote = plan_for_bucket(LocalBackups::configured(spec), id, output)?
-            .expired()
-            .names();
+        let plan = plan_for_bucket(LocalBackups::configured(spec), id, Space::Unknown, output)?;
+        let remote = removed_backups(&plan.items);
         expired.extend(remote.iter().map(|name| format!("{name} in the bucket")));
     }
     Ok(expired)

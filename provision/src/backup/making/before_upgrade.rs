@@ -3,27 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use crate::backup::catalog::{LocalBackups, ScratchDir};
-use crate::backup::stored::snapshot::write_private;
+use crate::backup::pruning::make_space;
+use crate::backup::retention::NextBackup;
 use crate::backup::stored::{Author, BackupError};
 use crate::config::{ByteSize, Spec};
-use crate::host::records::state_file;
 use crate::host::server::server_tool::ExportWith;
-use crate::host::{ServerTool, chown_like, file_error, remove_if_present, sync_parent, tree_bytes};
+use crate::host::{ServerTool, file_error, remove_if_present, sync_parent, tree_bytes};
 use crate::output::Output;
 
-/// The file that marks a backup.
-const MARKER: &str = "BEFORE-UPGRADE";
 const EXPORT_PREFIX: &str = "before-upgrade-from-";
-
-pub(crate) fn mark(backup: &Path) -> Result<(), BackupError> {
-    let marker = backup.join(MARKER);
-    write_private(&marker, "")?;
-    Ok(chown_like(&marker, backup)?)
-}
-
-pub(crate) fn is_marked(backup: &Path) -> bool {
-    state_file::may_exist(&backup.join(MARKER))
-}
 
 /// The path of the snapshot file from before an upgrade from `version`.
 pub(crate) fn export_path(spec: &Spec, version: &str) -> PathBuf {
@@ -49,7 +37,7 @@ pub(crate) fn export(spec: &Spec, tool: &ServerTool, path: &Path, output: &Outpu
     let size = ByteSize::from_bytes(member_bytes + tree_bytes(&data.join("member/snap"))?);
     let local = LocalBackups::configured(spec);
     local.remove_leftovers()?;
-    local.check_headroom(size, output)?;
+    make_space(local, NextBackup::BeforeChange(size), output)?;
     let scratch = ScratchDir::create(local.scratch(), size)?;
     let snapshot = scratch.path().join("snapshot.db");
     tool.export(data, wal, ExportWith::Nothing, &snapshot, timeout)?;

@@ -249,7 +249,7 @@ fn create_private_dir(path: &Path) -> Result<(), BackupError> {
 }
 
 /// Writes a snapshot's accompanying files into the snapshot's directory.
-pub(crate) fn write_sidecar_files(dir: &Path, meta: &BackupMeta, config: &str) -> Result<(), BackupError> {
+fn write_sidecar_files(dir: &Path, meta: &BackupMeta, config: &str) -> Result<(), BackupError> {
     let mut meta_text = serde_json::to_string_pretty(meta).expect("strings and numbers serialize");
     meta_text.push('\n');
     let sums = sums_text(&[

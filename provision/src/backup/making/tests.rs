@@ -18,15 +18,12 @@ use tonic::codegen::tokio_stream;
 use tonic::{Request, Response, Status};
 
 use super::confirmation::Reference;
-use super::create::{BackupOptions, NameSlot, create, write_sidecar_files};
-use crate::backup::stored::snapshot::{DAMAGED, SNAPSHOT, file_names, list, remove};
-use crate::backup::stored::{Author, BackupError, BackupName, example_meta};
-use crate::backup::{pruning, retention};
+use super::create::{BackupOptions, NameSlot, create};
+use crate::backup::stored::snapshot::{SNAPSHOT, file_names};
+use crate::backup::stored::{Author, BackupError};
 use crate::client::{MemberAddress, MemberClient};
-use crate::clock::{self, Deadline};
+use crate::clock::Deadline;
 use crate::command::runtime;
-use crate::config::Retention;
-use crate::host::clock::doubt::ClockReading;
 use crate::host::server_tool_built as built;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -156,37 +153,10 @@ fn create_in(dir: &Path, client: &mut MemberClient) -> BackupError {
     create(client, &options, Reference::NotNeeded).expect_err("no backup")
 }
 
-fn expired(dir: &Path, retention: Retention, clock: ClockReading) -> retention::Expired {
-    let backups = pruning::qualities(&list(dir).expect("listed"));
-    retention::plan(&backups, &retention::Policy::new(retention, clock)).expired()
-}
-
-/// Prunes all but one backup for each of the last `daily` days. Returns the names of the pruned backups.
-fn prune_to_days(dir: &Path, daily: u32, dry_run: bool) -> Vec<String> {
-    let retention = Retention {
-        hourly: 0,
-        daily,
-        weekly: 0,
-    };
-    let expired = expired(dir, retention, clock::unix_seconds().into());
-    if !dry_run {
-        for backup in expired.backups() {
-            remove(dir, &backup, &Author::default()).expect("removed");
-        }
-    }
-    expired.names()
-}
-
 /// Writes a backup that was never verified.
 fn write_unverified(dir: &Path, name: &str) {
     std::fs::create_dir(dir.join(name)).expect("directory");
     std::fs::write(dir.join(name).join(SNAPSHOT), "x").expect("file");
-}
-
-/// Writes a backup whose metadata marks it as verified.
-fn write_verified(cluster: &str, dir: &Path, name: &str) {
-    write_unverified(dir, name);
-    write_sidecar_files(&dir.join(name), &example_meta(cluster, name), "").expect("notes");
 }
 
 #[test]
@@ -239,70 +209,4 @@ fn cleanup_removes_only_our_partial_backups() {
     }
     local.remove_leftovers().expect("removed");
     assert_eq!(names(dir.path()), others);
-}
-
-#[test]
-fn pruning_keeps_last_backup_of_previous_cluster() {
-    let dir = tempfile::tempdir().expect("temporary directory");
-    let dir = dir.path();
-    let now = clock::unix_seconds();
-    let made = |cluster: &str, seconds_ago: u64| {
-        let name = BackupName {
-            unix_seconds: now - seconds_ago,
-            revision: 1,
-        };
-        write_verified(cluster, dir, &name.to_string());
-        name.to_string()
-    };
-    let (right, mistake, long_gone) = ("a", "b", "c");
-    let (older, last) = (made(right, 400), made(right, 300));
-    let (first, newest) = (made(mistake, 200), made(mistake, 100));
-    let expired = made(long_gone, 90 * 24 * 3600);
-    let mut removed = prune_to_days(dir, 0, false);
-    removed.sort();
-    assert_eq!(removed, [expired, older, first]);
-    assert_eq!(names(dir), [last, newest]);
-
-    let jumped = ClockReading {
-        now: now + 90 * 24 * 3600,
-        expected: now,
-    };
-    let keep_one = Retention {
-        hourly: 0,
-        daily: 0,
-        weekly: 0,
-    };
-    let count = |clock| self::expired(dir, keep_one, clock).names().len();
-    assert_eq!((count(jumped), count(jumped.now.into())), (0, 1));
-}
-
-#[test]
-fn pruning_keeps_newest_valid_backup_and_unrelated_dirs() {
-    let dir = tempfile::tempdir().expect("temporary directory");
-    let dir = dir.path();
-    for day in 1..=3 {
-        write_verified("c", dir, &format!("holdfast-2026010{day}T000000Z-r{day}"));
-    }
-    write_unverified(dir, "holdfast-20260104T000000Z-r4");
-    write_unverified(dir, "other-20260101T000000Z-r1");
-
-    let named = prune_to_days(dir, 2, true);
-    assert_eq!(named, ["holdfast-20260101T000000Z-r1"]);
-    assert_eq!(names(dir).len(), 5);
-    assert_eq!(prune_to_days(dir, 2, false), named);
-    prune_to_days(dir, 0, false);
-    assert_eq!(
-        names(dir),
-        [
-            "holdfast-20260103T000000Z-r3",
-            "holdfast-20260104T000000Z-r4",
-            "other-20260101T000000Z-r1"
-        ]
-    );
-    // Once the third backup is marked as damaged, no verified backup is left, so nothing is pruned.
-    let damaged = dir.join("holdfast-20260103T000000Z-r3").join(DAMAGED);
-    std::fs::write(damaged, "").expect("mark");
-    let backups = list(dir).expect("list");
-    assert!(backups.iter().all(|backup| !backup.verified));
-    assert_eq!(prune_to_days(dir, 0, false), Vec::<String>::new());
 }

@@ -1,6 +1,6 @@
 //! Decides whether a restore has only one possible answer. Does no I/O.
 //!
-//! "Which backup is restored" in `docs/concepts/incarnations.md` has these rules for operators.
+//! "Which backup is restored" in `docs/concepts/stored-data.md` has these rules for operators.
 
 use super::lineage::Lineage;
 use crate::backup::stored::{BackupMeta, Incarnation, UnixTime};

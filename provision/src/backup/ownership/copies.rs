@@ -1,7 +1,7 @@
 //! Two copies of one disk, such as a VM and its clone, store their backups under the same incarnation. This separates
 //! their data, and says what the listing proves about them. Does no I/O.
 //!
-//! "Copies of a data directory" in `docs/concepts/incarnations.md` has these rules for operators.
+//! "Copies of a data directory" in `docs/concepts/stored-data.md` has these rules for operators.
 
 use std::time::Duration;
 
@@ -35,10 +35,23 @@ impl HostIdentity {
         machine.is_some_and(|machine| machine.is_clone_of(self.incarnation.map(IncarnationId)))
     }
 
-    /// Whether its findings and decisions must stay out of the bucket, where an original would take them for its own.
-    pub(crate) fn may_be_clone(&self) -> bool {
+    /// Whether its disk has come from another machine during its incarnation, by a move or as a copy.
+    pub(crate) fn has_arrived(&self) -> bool {
         let machine = self.author.machine.as_ref();
-        machine.is_none_or(|machine| machine.may_be_clone_of(self.incarnation.map(IncarnationId)))
+        machine.is_some_and(|machine| machine.has_arrived_in(self.incarnation.map(IncarnationId)))
+    }
+
+    /// Whether its findings and decisions must stay out of the bucket, where an original would take them for its own.
+    ///
+    /// That ends when it takes the log archive over, having seen no other writer, or else when its move is confirmed.
+    pub(crate) fn may_be_clone(&self, now: UnixTime) -> bool {
+        let Some(machine) = &self.author.machine else {
+            return true;
+        };
+        let is_unconfirmed = self
+            .unconfirmed_moves(Place::Shared, now)
+            .is_none_or(|moves| !moves.is_empty());
+        self.is_clone() || (self.has_arrived() && machine.archives_from.is_none() && is_unconfirmed)
     }
 
     /// Those of `metas` that are of this host's incarnation, and belong to `owner`.

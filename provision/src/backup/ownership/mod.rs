@@ -13,9 +13,11 @@ mod model_tests;
 mod owners;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 pub(crate) use choice::{BUMP_MIN, candidates, describe, replacement_hints, rivals, successor};
 pub(crate) use copies::CloneSign;
 pub(crate) use identity::HostIdentity;
 pub(crate) use lineage::Lineage;
 pub(crate) use owners::{Division, Owner, Place};
+pub(crate) use writer::{NewSegment, WriterCheck, next_segment_within};

@@ -1,7 +1,7 @@
 //! Whose backup it is, in a directory or in a bucket. [`Owners::whose`] decides that for every job, restore and report.
 //! Does no I/O.
 //!
-//! "Whose backup it is" in `docs/concepts/retention.md` has these rules for operators.
+//! "Whose backup it is" in `docs/concepts/stored-data.md` has these rules for operators.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -49,6 +49,8 @@ pub(crate) struct Owners<'a> {
     /// The incarnations of this host, and their predecessors.
     lineage: BTreeSet<StoragePrefix>,
     moves: Vec<&'a Move>,
+    /// This disk's moves, the first one first. Its backups also have those that its record has dropped.
+    own_moves: Vec<&'a Move>,
     /// Whether anything shows that another host uses the place.
     is_shared: bool,
     has_original: bool,
@@ -168,8 +170,8 @@ impl Owners<'_> {
         }
 
         // If a whole cluster was copied, the later backups of a peer may be those of its original too.
-        let next_move = own.moves.iter().find(|moved| meta.started() <= moved.at);
-        let Some(moved) = next_move.or(own.moves.last()) else {
+        let next_move = self.own_moves.iter().copied().find(|moved| meta.started() <= moved.at);
+        let Some(moved) = own.moves.last().map(|last| next_move.unwrap_or(last)) else {
             return false;
         };
         let is_confirmed = self
@@ -192,9 +194,18 @@ impl HostIdentity {
             place,
             lineage: self.lineage_in(metas),
             moves: earlier.chain(own).flat_map(|machine| &machine.moves).collect(),
+            own_moves: Vec::new(),
             is_shared: false,
             has_original: false,
         };
+
+        let own_past = metas
+            .iter()
+            .filter(|meta| self.has_id_of(meta) && owners.other_copy(meta).is_none());
+        let machines = own_past.filter_map(|meta| meta.machine()).chain(own);
+        let mut own_moves = Vec::from_iter(machines.flat_map(|machine| &machine.moves));
+        own_moves.sort_by_key(|moved| moved.at);
+        owners.own_moves = own_moves;
 
         let is_by_other_host = |meta: &&BackupMeta| {
             let is_own = owners.is_signed_by_this_host(meta)
@@ -281,13 +292,13 @@ impl HostIdentity {
         all.iter().filter(is_related).cloned().collect()
     }
 
-    /// The time up to which the log archive in a bucket may still be needed by an original.
-    pub(crate) fn unconfirmed_move(&self, now: UnixTime) -> Option<UnixTime> {
-        let Some(machine) = &self.author.machine else {
-            return Some(UnixTime::MAX);
-        };
-        let at = machine.moves.last()?.at;
-        (now.since(at) < MOVE_CONFIRMED_AFTER).then_some(at)
+    /// The times of the moves whose former machine may still use `place`. `None` if the host cannot read its record of them.
+    pub(crate) fn unconfirmed_moves(&self, place: Place, now: UnixTime) -> Option<Vec<UnixTime>> {
+        if place == Place::Disk {
+            return Some(Vec::new());
+        }
+        let times = self.author.machine.as_ref()?.moves.iter().map(|moved| moved.at);
+        Some(times.filter(|at| now.since(*at) < MOVE_CONFIRMED_AFTER).collect())
     }
 
     fn is_member_name(&self, name: &str) -> bool {

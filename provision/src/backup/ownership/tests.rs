@@ -97,29 +97,6 @@ fn restore_plan_exists_exactly_for_times_listed_as_restorable() {
 }
 
 #[test]
-fn pruning_keeps_retention_window_restorable() {
-    let log = segments(1010..=1200);
-    let bases = [1005, 1045, 1150].map(|at| base(at, at, &[])).to_vec();
-    let own = incarnation(800, bases.clone(), &log);
-    for since in (900..1300).map(UnixTime) {
-        let (backups, obsolete) = (own.needed_backups(since), own.obsolete_segments(&log, since));
-        let (mut bases, mut log) = (bases.clone(), log.clone());
-        bases.retain(|base| backups.contains(&base.meta.name));
-        log.retain(|segment| !obsolete.contains(segment));
-        let pruned = incarnation(800, bases, &log);
-        let promised = since.0.max(1006)..=1200;
-        assert!(
-            promised
-                .into_iter()
-                .all(|second| pruned.restore_plan(UnixTime(second)).is_some()),
-            "{since}"
-        );
-        assert_eq!(log.is_empty(), since.0 > 1200);
-    }
-    assert_eq!(own.obsolete_segments(&log, UnixTime(1100)).len(), 4);
-}
-
-#[test]
 fn archived_log_is_not_replayed_onto_backup_taken_before_a_rollback() {
     let own = incarnation(800, vec![base(1050, 900, &[])], &segments(1010..=1100));
     assert_eq!(to_seconds(&own.spans()), []);
@@ -217,17 +194,6 @@ fn only_a_cluster_that_may_have_newer_data_is_a_rival() {
     check("prod", 100, base(1, 700, &[]), false);
     check("prod", 100, base(9, 900, &[]), false);
     check("prod", 1600, base(9, 1700, &[]), true);
-}
-
-#[test]
-fn clock_that_jumps_ahead_expires_no_segment() {
-    let own = incarnation(800, vec![base(1005, 1005, &[])], &segments(1010..=2000));
-    let spec = crate::config::parse("[backup]\narchive = { enabled = true, keep = \"10m\" }", None).expect("valid");
-    assert_eq!(own.retained_since(&spec.backup.archive, UnixTime(2000)), UnixTime(1400));
-    assert_eq!(
-        own.retained_since(&spec.backup.archive, UnixTime(9_000_000)),
-        UnixTime(1500)
-    );
 }
 
 #[test]

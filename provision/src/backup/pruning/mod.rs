@@ -1,14 +1,9 @@
-//! Executes the plan of `retention`.
+//! Gathers the input of `retention::plan`, and executes its result. No other code removes a backup or a segment.
 
-mod budget;
-mod default_archive;
 mod displacement;
 mod observe;
-mod space;
+mod removal;
 
-pub(crate) use budget::{ArchiveUsage, Shortenable, make_room};
-pub(crate) use default_archive::DatabasePeak;
-pub(crate) use displacement::Displacement;
-#[cfg(test)]
-pub(crate) use observe::qualities;
-pub(crate) use observe::{expired_in_dir, plan_for_bucket, plan_for_dir, prune_bucket, prune_dir};
+pub(crate) use displacement::{Displacement, displaced_backups};
+pub(crate) use observe::{Demand, plan_for_bucket, plan_for_dir, prunable_bytes, space_after};
+pub(crate) use removal::{ObsoleteSegments, make_space, prune_bucket, prune_dir};

@@ -1,144 +1,141 @@
-//! Gathers what [`retention::plan`] needs to know about the directory and the bucket, and removes the expired backups.
+//! Makes the plans for the directory and for the bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
 use serde_json::json;
 
 use crate::backup::catalog::ahead::Records;
 use crate::backup::catalog::{BackupRepository, Listings, LocalBackups};
-use crate::backup::making::before_upgrade;
 use crate::backup::ownership::{HostIdentity, Owner, Place};
-use crate::backup::retention::{self, Expired, Policy, Protection, PrunePlan, Quality};
-use crate::backup::stored::store::StoreError;
-use crate::backup::stored::{
-    BackupError, BackupInfo, BackupMeta, BackupName, Incarnation, RemoteBackups, UnixTime, snapshot,
+use crate::backup::retention::{
+    self, Disk, ListedArchive, ListedBackup, Listing, NextBackup, Plan, Policy, Quality, Scope, Space,
 };
-use crate::command::Failure;
-use crate::config::{Retention, Spec, StoragePrefix};
+use crate::backup::stored::snapshot::{self, Mark};
+use crate::backup::stored::store::StoreError;
+use crate::backup::stored::{BackupError, BackupInfo, BackupMeta, BackupName, UnixTime};
+use crate::config::{Backup, ByteSize, StoragePrefix};
+use crate::desired::space::DiskUsage;
 use crate::host::clock::doubt::{CLOCK_RECORD, ClockReading, ClockRecord};
-use crate::host::disk::backup_place::is_archived;
-use crate::host::maintenance::runs::write_state_file;
+use crate::host::disk::measure::{allocated_bytes, free_inodes};
 use crate::host::records::state_file;
 use crate::output::{Output, StepStatus};
-use crate::paths;
 use crate::progress::ProgressLine;
 
 const PHASE: &str = "backup";
 
-/// Why each backup in the directory stays under the configured retention.
-pub(crate) fn plan_for_dir(local: LocalBackups<'_>) -> Result<PrunePlan, BackupError> {
-    let (backups, mut policy) = observe_dir(local, local.spec.backup.retention)?;
-    let is_marked = |name: &&BackupName| before_upgrade::is_marked(&local.dir.join(name.to_string()));
-    policy.before_upgrade = backups.keys().filter(is_marked).copied().collect();
-    Ok(retention::plan(&backups, &policy))
+/// What a command knows about the need for space, beyond the files.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Demand {
+    /// The largest size of the database that it has seen since the newest backup.
+    pub(crate) database: u64,
+    pub(crate) next_backup: Option<NextBackup>,
 }
 
-/// The backups that the configured retention removes.
-pub(crate) fn expired_in_dir(local: LocalBackups<'_>) -> Result<Expired, BackupError> {
-    Ok(plan_for_dir(local)?.expired())
-}
+pub(crate) fn plan_for_dir(local: LocalBackups<'_>, demand: Demand) -> Result<Plan, BackupError> {
+    let (host, place) = (local.host(), Place::of_dir(local.dir));
+    let all = snapshot::list(local.dir)?;
+    let division = host.divide(&all, place);
 
-/// The host's own backups that may go under `retention`. For lack of space, that includes those from before an upgrade.
-pub(crate) fn removable_in_dir(local: LocalBackups<'_>, retention: Retention) -> Result<Expired, BackupError> {
-    let (backups, policy) = observe_dir(local, retention)?;
-    Ok(retention::plan(&backups, &policy).expired())
-}
-
-fn observe_dir(
-    local: LocalBackups<'_>,
-    retention: Retention,
-) -> Result<(BTreeMap<BackupName, Quality>, Policy), BackupError> {
-    let LocalBackups { spec, dir, .. } = local;
-    let own = local.own()?;
-    let mut backups = qualities(&own);
-    for name in qualities(&local.bases_among(&own)).into_keys() {
-        backups.insert(name, Quality::ArchiveBase);
-    }
-    for (name, quality) in qualities(&snapshot::list(dir)?) {
-        let is_unreadable = quality == Quality::Unreadable;
-        backups
-            .entry(name)
-            .or_insert(if is_unreadable { quality } else { Quality::Foreign });
+    let mut listing = Listing::default();
+    for backup in &all {
+        let (path, is_own) = (local.dir.join(&backup.name), division.own.contains(backup));
+        let listed = ListedBackup {
+            quality: match backup.unreadable {
+                Some(_) => Quality::Unreadable,
+                None if is_own => Quality::of(backup.verified_meta()),
+                None => Quality::Foreign,
+            },
+            mark: Mark::of(&path),
+            // The files of other hosts count like those of other programs.
+            bytes: if is_own { allocated_bytes(&path) } else { 0 },
+        };
+        listing
+            .backups
+            .extend(BackupName::parse(&backup.name).map(|name| (name, listed)));
     }
 
-    let mut policy = Policy::new(retention, read_clock(local).1);
-    policy.protection = protection(spec, dir);
+    // The archive of a clone is its original's. A predecessor with backups of another host may be a store that still runs.
+    if !host.is_clone() {
+        let stores = |backups: &[BackupInfo]| {
+            let metas = backups.iter().filter_map(|backup| backup.meta.as_ref());
+            BTreeSet::from_iter(metas.map(BackupMeta::storage_prefix))
+        };
+        let mut ids = BTreeSet::from_iter(host.recorded.iter().copied());
+        ids.retain(|id| host.is_member_of(*id) || !stores(&division.others).contains(id));
+        ids.extend(stores(&division.own));
 
-    // An archive in a bucket has its base backups there.
-    if is_archived(spec, dir) && spec.backup.remote.is_none() {
-        let repository =
-            BackupRepository::open(&spec.backup, dir, ProgressLine::new(PHASE, false))?.seen_by(&local.host());
-        let metas = own.iter().filter_map(BackupInfo::verified_meta);
-        for id in BTreeSet::from_iter(metas.map(BackupMeta::storage_prefix)) {
-            let needed = needed_by_archive(spec, &repository.incarnation(id)?);
-            policy.archive_bases.extend(needed);
+        // After a bucket has been configured, the directory may still have an earlier archive.
+        let settings = Backup {
+            remote: None,
+            ..local.spec.backup.clone()
+        };
+        let repository = BackupRepository::open(&settings, local.dir, ProgressLine::new(PHASE, false))?
+            .seen_by(&host)
+            .listing_once(&Listings::default());
+        for id in ids {
+            listing.archives.push(archive_of(&repository, id)?);
         }
-    }
-    Ok((backups, policy))
-}
-
-pub(crate) fn qualities(backups: &[BackupInfo]) -> BTreeMap<BackupName, Quality> {
-    let entry = |backup: &BackupInfo| {
-        let quality = match backup.unreadable {
-            Some(_) => Quality::Unreadable,
-            None => Quality::of(backup.verified_meta()),
-        };
-        Some((BackupName::parse(&backup.name)?, quality))
-    };
-    backups.iter().filter_map(entry).collect()
-}
-
-/// A clock that has jumped ahead must not end the periods for which some backups are protected.
-fn read_clock(local: LocalBackups<'_>) -> (ClockRecord, ClockReading) {
-    let now = UnixTime::now().0;
-
-    // Without a record, as after an upgrade, the backup before the newest one shows the clock at the last run. An
-    // unreadable record may have noted a jump before that one.
-    let last_run = || {
-        let own = local.own().unwrap_or_default();
-        let mut names = own.iter().filter_map(|backup| BackupName::parse(&backup.name));
-        let trusted = if state_file::may_exist(&local.state.join(CLOCK_RECORD)) {
-            names.min()
-        } else {
-            names.nth_back(1)
-        };
-        trusted.map_or(now, |name| name.unix_seconds.min(now))
-    };
-    let record = ClockRecord::current(local.state, now, last_run);
-    (record, record.reading(now))
-}
-
-/// Returns the names of the removed backups.
-pub(crate) fn prune_dir(local: LocalBackups<'_>, output: &Output) -> Result<Vec<String>, BackupError> {
-    // On a full disk, the earlier record stays as good as it was.
-    let _ = write_state_file(&local.state.join(CLOCK_RECORD), &read_clock(local).0.to_bytes());
-
-    if let Protection::Unknown(why) = protection(local.spec, local.dir) {
-        let text = format!("no backup is removed, because a record of a rollback cannot be read: {why}");
-        output.log(StepStatus::Warning, PHASE, &text, json!({}));
+        listing.archives.sort_by_key(|archive| archive.store.start());
     }
 
-    let (expired, author) = (expired_in_dir(local)?, local.author());
-    for backup in expired.backups() {
-        snapshot::remove(local.dir, &backup, &author)?;
-        let name = backup.to_string();
-        output.log(
-            StepStatus::Changed,
-            PHASE,
-            &format!("removed {name}"),
-            json!({ "name": name }),
-        );
-    }
-    Ok(expired.names())
+    let disk = measure(local, &listing, demand)?;
+    let mut policy = policy(local, &host, place);
+    policy.is_archived = local.spec.backup.has_local_archive();
+    Ok(retention::plan(&listing, Space::Disk(disk), &policy))
 }
 
-/// Why each backup of the incarnation `id` stays in the bucket.
+/// The bytes that `backup prune` would give up for lack of space.
+pub(crate) fn prunable_bytes(local: LocalBackups<'_>) -> Result<u64, BackupError> {
+    let plan = plan_for_dir(local, Demand::default())?;
+    Ok(plan.removals(Scope::OnlyIfShort).map(|item| item.bytes).sum())
+}
+
+fn measure(local: LocalBackups<'_>, listing: &Listing, demand: Demand) -> Result<Disk, BackupError> {
+    let LocalBackups { spec, dir, .. } = local;
+    let temporary = local.temporary_bytes()?;
+    let backups: u64 = listing.backups.values().map(|backup| backup.bytes).sum();
+    let segments = listing.archives.iter().flat_map(|archive| archive.sizes.values());
+
+    let mut usage = DiskUsage::without_backups(spec, dir)?;
+    usage.backups = Some(ByteSize::from_bytes(backups + temporary));
+    usage.archive = Some(ByteSize::from_bytes(segments.sum()));
+    if usage.file_system.reserved.is_none() {
+        usage.file_system.reserved = local.measured_reserve()?;
+    }
+
+    let member = spec.data_dir.as_path().join("member");
+    let log = spec
+        .wal_dir
+        .as_ref()
+        .map_or_else(|| member.join("wal"), |wal| wal.as_path().to_owned());
+    Ok(Disk {
+        shares: usage.divide(spec),
+        size: usage.file_system.size,
+        free_inodes: free_inodes(dir)?,
+        temporary,
+        database: ByteSize::from_bytes(allocated_bytes(&member.join("snap/db")).max(demand.database)),
+        member_log: ByteSize::from_bytes(allocated_bytes(&log)),
+        next_backup: demand.next_backup,
+        may_displace: local.is_configured_dir() && local.futile_removal()?.is_none(),
+    })
+}
+
+/// What the refusal of an upload says about the space in the bucket.
+pub(crate) fn space_after(refusal: &StoreError) -> Space {
+    if refusal.is_full() {
+        Space::Exhausted
+    } else {
+        Space::Unknown
+    }
+}
+
+/// The plan for the incarnation `id`. Those before it stay in the bucket until the operator removes them.
 pub(crate) fn plan_for_bucket(
     local: LocalBackups<'_>,
     id: StoragePrefix,
+    space: Space,
     output: &Output,
-) -> Result<PrunePlan, BackupError> {
+) -> Result<Plan, BackupError> {
     let LocalBackups { spec, dir, state } = local;
     let mut host = HostIdentity::query(spec, spec.data_dir.as_path(), state);
     host.running = Some(id);
@@ -146,7 +143,7 @@ pub(crate) fn plan_for_bucket(
         .seen_by(&host)
         .listing_once(&Listings::default());
     let Some(remote) = &repository.remote else {
-        return Ok(PrunePlan::default());
+        return Ok(Plan::default());
     };
 
     let mut backups = BTreeMap::new();
@@ -168,27 +165,20 @@ pub(crate) fn plan_for_bucket(
         } else {
             Quality::Invalid
         };
-        backups.extend(BackupName::parse(&backup.name).map(|name| (name, quality)));
+        let (mark, bytes) = (None, backup.size);
+        backups.extend(BackupName::parse(&backup.name).map(|name| (name, ListedBackup { quality, mark, bytes })));
     }
 
-    let mut policy = Policy::new(spec.backup.retention, UnixTime::now().0.into());
-    policy.protection = protection(spec, dir);
-    if spec.backup.archive.enabled {
-        let mut incarnation = repository.incarnation(id)?;
-        incarnation.bases.retain(|base| base.remote.is_some());
-        policy.archive_bases = needed_by_archive(spec, &incarnation);
-
-        // A backup that the incarnation leaves out may be the base of the archive.
-        let is_seen = |name: &BackupName| incarnation.bases.iter().any(|base| base.meta.name == name.to_string());
-        for (name, quality) in &mut backups {
-            if !matches!(quality, Quality::Invalid | Quality::Foreign) && !is_seen(name) {
-                *quality = Quality::Unreadable;
-            }
-        }
+    let mut archives = Vec::new();
+    if !host.is_clone() {
+        archives.push(archive_of(&repository, id)?);
     }
-
-    let plan = retention::plan(&backups, &policy);
-    if !plan.expired().names().is_empty()
+    let plan = retention::plan(
+        &Listing { backups, archives },
+        space,
+        &policy(local, &host, Place::Shared),
+    );
+    if plan.items.iter().any(|item| !item.stays() && item.backup().is_some())
         && let Some(text) = remote.versioning_warning()
     {
         output.log(StepStatus::Warning, PHASE, text, json!({}));
@@ -196,34 +186,48 @@ pub(crate) fn plan_for_bucket(
     Ok(plan)
 }
 
-/// Prunes the backups of the incarnation `id`, and returns their names.
-pub(crate) fn prune_bucket(
-    local: LocalBackups<'_>,
-    id: StoragePrefix,
-    output: &Output,
-) -> Result<Vec<String>, BackupError> {
-    let Some(remote) = &local.spec.backup.remote else {
-        return Ok(Vec::new());
-    };
-    let expired = plan_for_bucket(local, id, output)?.expired();
+fn archive_of(repository: &BackupRepository<'_>, id: StoragePrefix) -> Result<ListedArchive, BackupError> {
+    let sizes = repository.segment_sizes(id)?;
+    let mut store = repository.incarnation(id)?;
+    store
+        .bases
+        .retain(|base| base.remote.is_some() == repository.remote.is_some());
+    Ok(ListedArchive { store, sizes })
+}
 
-    // A bucket may refuse deletes by design. The listing has shown that the credentials are valid.
-    match RemoteBackups::open(remote, output.bar(PHASE))?.remove_expired(id, &expired) {
-        Err(error @ BackupError::Remote(StoreError::Refused { status: 400..500, .. })) => {
-            let text = format!("old backups stay in the remote: {}", error.with_advice());
-            output.log(StepStatus::Warning, PHASE, &text, json!({}));
-            Ok(Vec::new())
-        }
-        removed => removed.map(|()| expired.names()),
+fn policy<'a>(local: LocalBackups<'a>, host: &HostIdentity, place: Place) -> Policy<'a> {
+    let LocalBackups { spec, dir, state } = local;
+    let clock = read_clock(local).1;
+    let incarnation = || {
+        host.incarnation
+            .or_else(|| HostIdentity::query(spec, spec.data_dir.as_path(), state).incarnation)
+    };
+    Policy {
+        settings: &spec.backup,
+        is_archived: spec.backup.archive.enabled,
+        clock,
+        incarnation: host.incarnation,
+        protection: Records::protection(dir, incarnation),
+        moves: host.unconfirmed_moves(place, UnixTime(clock.earliest())),
     }
 }
 
-fn needed_by_archive(spec: &Spec, incarnation: &Incarnation) -> BTreeSet<BackupName> {
-    let needed = incarnation.needed_backups(incarnation.retained_since(&spec.backup.archive, UnixTime::now()));
-    needed.iter().filter_map(|name| BackupName::parse(name)).collect()
-}
+/// A clock that has jumped ahead must not end the periods for which some backups are protected.
+pub(super) fn read_clock(local: LocalBackups<'_>) -> (ClockRecord, ClockReading) {
+    let now = UnixTime::now().0;
 
-fn protection(spec: &Spec, dir: &Path) -> Protection {
-    let own = || HostIdentity::query(spec, spec.data_dir.as_path(), paths::MAINTENANCE_DIR.as_ref()).incarnation;
-    Records::protection(dir, own)
+    // Without a record, as after an upgrade, the backup before the newest one shows the clock at the last run. An
+    // unreadable record may have noted a jump before that one.
+    let last_run = || {
+        let own = local.own().unwrap_or_default();
+        let mut names = own.iter().filter_map(|backup| BackupName::parse(&backup.name));
+        let trusted = if state_file::may_exist(&local.state.join(CLOCK_RECORD)) {
+            names.min()
+        } else {
+            names.nth_back(1)
+        };
+        trusted.map_or(now, |name| name.unix_seconds.min(now))
+    };
+    let record = ClockRecord::current(local.state, now, last_run);
+    (record, record.reading(now))
 }

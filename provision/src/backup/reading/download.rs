@@ -25,7 +25,7 @@ impl<E: Into<BackupError>> From<E> for DownloadError {
     }
 }
 
-/// Writes `segments` into the directory `to`, under names that sort in the same order. `check_space` gets the total
+/// Verifies `segments`, and links or writes them into the directory `to`, under names that sort in the same order. `check_space` gets the total
 /// size before each write.
 pub(crate) fn download(
     storage: &ArchiveStore<'_>,
@@ -40,8 +40,11 @@ pub(crate) fn download(
             segment: Some(Box::new(*segment)),
             cause: Box::new(cause),
         })?;
-        check_space((written.fetch_add(content.len(), Ordering::Relaxed) + content.len()) as u64)?;
         let path = to.join(format!("{number:08}.log.gz"));
+        if storage.link(*segment, &path) {
+            return Ok(());
+        }
+        check_space((written.fetch_add(content.len(), Ordering::Relaxed) + content.len()) as u64)?;
         Ok(std::fs::write(&path, content).map_err(file_error("write", path.display()))?)
     };
 

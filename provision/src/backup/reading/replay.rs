@@ -516,7 +516,9 @@ fn unrestorable_reason(lineage: &Lineage, second: UnixTime) -> (String, Vec<Hint
         (_, Some(last)) if second > *last.end() && !has_later_log => (
             "the log archive ends before it",
             vec![
-                Hint::text("`--at latest` restores all that is archived"),
+                Hint::text(
+                    "`provision restore --at latest` restores all that is archived, and `holdfast undo` needs no archive",
+                ),
                 Hint::run(
                     "if a member still has later changes, start it and run",
                     shell_command!["provision", "backup", "archive", "--once"],

@@ -53,8 +53,8 @@ impl Machine {
         incarnation.is_some() && self.clone_of == incarnation
     }
 
-    /// Whether this disk may be a copy of one that still runs `incarnation`.
-    pub(crate) fn may_be_clone_of(&self, incarnation: Option<IncarnationId>) -> bool {
+    /// Whether this disk has come from another machine during `incarnation`, by a move or as a copy.
+    pub(crate) fn has_arrived_in(&self, incarnation: Option<IncarnationId>) -> bool {
         self.is_clone_of(incarnation) || self.moves.iter().any(|moved| moved.incarnation == incarnation)
     }
 }

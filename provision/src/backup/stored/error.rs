@@ -62,9 +62,12 @@ pub(crate) enum BackupError {
     NoTimestamps,
     #[error("the member belongs to a new incarnation of the cluster")]
     NewIncarnation,
-    /// A default archive cannot grow now, for this reason.
-    #[error("{0}")]
-    ArchivePaused(String),
+    #[error("the archiver makes space once the running job has ended")]
+    ArchiveWaitsForJob,
+    #[error(
+        "{LACK_OF_SPACE} for the log archive in {0}: the server, the newest backup and the room for a recovery come first"
+    )]
+    NoRoomForArchive(String),
     #[error("{store} already has objects at {key}, from another host of this cluster")]
     NameTaken { store: String, key: String },
     #[error(transparent)]
@@ -105,7 +108,8 @@ impl Failure for BackupError {
             | BackupError::TimedOut { .. }
             | BackupError::Host(_)
             | BackupError::SpaceNotFreed { .. }
-            | BackupError::ArchivePaused(_)
+            | BackupError::ArchiveWaitsForJob
+            | BackupError::NoRoomForArchive(_)
             | BackupError::InsufficientSpace { .. } => ErrorKind::Failed,
         }
     }
@@ -119,11 +123,9 @@ impl Failure for BackupError {
             BackupError::Encryption(error) | BackupError::Segment { cause: error, .. } => error.hints(),
             BackupError::InsufficientSpace {
                 is_beside_server: true, ..
-            } => vec![
-                Hint::text(
-                    "free some space, move backup.dir to another disk, shorten keep of backup.archive, or lower \
-                     storage.quota",
-                ),
+            }
+            | BackupError::NoRoomForArchive(_) => vec![
+                Hint::text("free some space, move backup.dir to another disk, or lower storage.quota"),
                 Hint::text(
                     "no job makes space by removing data that was set aside, or the last backup from before a restore; \
                      delete those once you do not need them",

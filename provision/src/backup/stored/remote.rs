@@ -27,7 +27,6 @@ use super::snapshot::{
 };
 use super::store::{Object, Store, StoreError};
 use super::{BackupMeta, StoredSnapshot};
-use crate::backup::retention::Expired;
 use crate::client::{for_each_concurrently, map_concurrently};
 use crate::clock::{self, Deadline};
 use crate::command::Failure;
@@ -487,9 +486,9 @@ impl<'a> RemoteBackups<'a> {
         result
     }
 
-    pub(crate) fn remove_expired(&self, cluster: StoragePrefix, expired: &Expired) -> Result<(), BackupError> {
+    pub(crate) fn remove(&self, cluster: StoragePrefix, names: &[String]) -> Result<(), BackupError> {
         let store = &self.store;
-        let dirs = Vec::from_iter(expired.names().iter().map(|name| self.key(cluster, name, "")));
+        let dirs = Vec::from_iter(names.iter().map(|name| self.key(cluster, name, "")));
         let remove = |dir: &String| {
             store.remove(&format!("{dir}{SUMS}"))?;
             store.list(dir)?.iter().try_for_each(|object| store.remove(&object.key))

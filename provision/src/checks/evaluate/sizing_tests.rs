@@ -36,7 +36,7 @@ fn check(sizes: [u64; 3], quota: &str, not_ok: &[(CheckId, Verdict)]) {
 fn fitting_quota_passes_the_checks() {
     check([64_000, 500_000, 0], "2GiB", &[]);
     check([1_970, 7_000, 0], "768MiB", &[]);
-    check([64_000, 7_000, 0], "1GiB", &[]);
+    check([64_000, 7_000, 0], "896MiB", &[]);
     check([64_000, 2_000, 0], "256MiB", &[]);
     check([960, 7_000, 0], "256MiB", &[(CheckId::MemoryTotal, Verdict::Warn)]);
 }

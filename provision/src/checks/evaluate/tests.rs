@@ -339,8 +339,8 @@ fn space_and_memory_thresholds_scale_with_quota() {
             measured.space = Ok(DiskUsage::example(ByteSize::from_gib(gib), ByteSize::from_bytes(0)));
         }
     };
-    check(CheckId::DiskFree, Verdict::Ok, available(9));
-    check(CheckId::DiskFree, Verdict::Warn, available(8));
+    check(CheckId::DiskFree, Verdict::Ok, available(11));
+    check(CheckId::DiskFree, Verdict::Warn, available(10));
     check(CheckId::DiskFree, Verdict::Warn, available(4));
     check(CheckId::DiskFree, Verdict::Fail, available(3));
     let memory = |mib| {

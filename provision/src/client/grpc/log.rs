@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto::holdfastpb::past_client::PastClient;
-use proto::holdfastpb::{PastLogRequest, PastLogResponse, PastPositionRequest};
+use proto::holdfastpb::{PastLogRequest, PastLogResponse, PastPositionRequest, PastRevisionRequest};
 use tonic::{Code, Streaming};
 
 use super::{MemberClient, MemberError, status_error};
@@ -40,6 +40,16 @@ impl LogPosition {
 }
 
 impl MemberClient {
+    /// The store's revision at the start of the Unix time `second`. `None` if no member knows it.
+    pub(crate) fn revision_at(&mut self, second: u64) -> Result<Option<u64>, MemberError> {
+        let mut past = PastClient::new(self.channel.clone());
+        let request = past.revision(PastRevisionRequest {
+            second: second.cast_signed(),
+        });
+        let found = self.call("Past.Revision", self.read_timeout, request)?;
+        Ok((found.revision > 0 && !found.is_lower_bound).then_some(found.revision.cast_unsigned()))
+    }
+
     /// Requests the position of the member's log.
     pub(crate) fn position(&mut self) -> Result<LogPosition, MemberError> {
         let mut past = PastClient::new(self.channel.clone());

@@ -286,7 +286,7 @@ fn turning_a_protection_off_needs_its_flag() {
     );
     check(&encrypted, "", &["backup.remote"]);
     check("", "backup.enabled = false", &["backup.enabled"]);
-    check("backup.archive.enabled = true", "", &["backup.archive"]);
+    check("", "backup.archive.enabled = false", &["backup.archive"]);
     let open = "listen.accept_unauthenticated = true";
     check("", open, &["tls.mode"]);
     let without_certificates = format!("{open}\ntls.mode = 'cluster-ca'\ntls.client_auth = false");

@@ -216,14 +216,9 @@ impl Advice {
             .max(MemoryNeed::new(self.class.memory, MemoryBasis::Class))
     }
 
-    /// The space that such a host needs on the file system of `disk`. A default archive takes only what is left over.
+    /// The space that such a host needs on the file system of `disk`. The older archive takes only what is left over.
     pub(crate) fn capacity(&self, disk: &DiskUsage, spec: &Spec) -> ByteSize {
-        let for_backups = disk.capacity_for_retention(&self.applied_to(spec), self.database);
-        if disk.archive.is_some() && spec.backup.archive.is_required() {
-            for_backups.plus(self.archive(spec))
-        } else {
-            for_backups
-        }
+        disk.capacity_for_retention(&self.applied_to(spec), self.database)
     }
 
     /// The size of the whole log archive, before its compression.

@@ -8,7 +8,7 @@ mod tests;
 
 use serde::{Deserialize, Serialize};
 
-use crate::config::{ByteSize, Cluster, Spec};
+use crate::config::{Backup, ByteSize, Cluster, Spec};
 
 /// The size of one file of the log, which the server allocates in advance.
 pub(crate) const LOG_SEGMENT: ByteSize = ByteSize::from_mib(64);
@@ -53,8 +53,6 @@ pub(crate) struct DiskUsage {
     /// With the files of running or interrupted jobs.
     pub(crate) backups: Option<ByteSize>,
     pub(crate) archive: Option<ByteSize>,
-    /// Whether that is a default archive, which gives its space to the jobs.
-    pub(crate) is_archive_default: bool,
     /// The path and the size of each copy that a restore, a repair or a removal has kept.
     pub(crate) set_aside: Vec<(String, ByteSize)>,
 }
@@ -72,10 +70,6 @@ pub(crate) struct Shares {
     floor: u64,
     /// What the jobs have stored.
     stored: u64,
-    /// The part of that which is the log archive.
-    archive: u64,
-    /// The size of a default archive. It is not part of `stored`.
-    default_archive: u64,
     available: u64,
     /// The bytes of the reserve that root has used. Freed space goes there first.
     deficit: u64,
@@ -97,7 +91,6 @@ impl DiskUsage {
             log: Some(zero),
             backups: Some(zero),
             archive: Some(zero),
-            is_archive_default: false,
             set_aside: Vec::new(),
         }
     }
@@ -122,21 +115,20 @@ impl DiskUsage {
             server_growth: need - used,
             rest: capacity.saturating_sub(need),
             floor: floor.min(unused.saturating_sub(SERVER_HEADROOM.min(need - used))),
-            stored: sum([self.backups, self.required_archive()]),
-            archive: sum([self.required_archive()]),
-            default_archive: sum([self.archive]) - sum([self.required_archive()]),
+            stored: sum([self.backups, self.archive]),
             available: file_system.available.bytes(),
             deficit: file_system.reserved.unwrap_or(0).saturating_sub(file_system.free()),
         }
     }
 
-    /// The capacity with which a store at its hard limit still gets its backups and drills, and can be restored.
+    /// The capacity with which a store at its hard limit still gets its backups and drills, and can be restored. Its log is
+    /// archived up to its quota.
     pub(crate) fn recommended_capacity(&self, spec: &Spec) -> ByteSize {
         // A copy includes the free pages, so even that of a store below its quota can be larger than the quota. A
         // compaction may take the file slightly beyond the limit.
         let largest = spec.database_limit().plus(DATABASE_STEP);
         let copies = if self.backups.is_some() && spec.backup.enabled {
-            largest.plus(drill_space(spec, largest))
+            largest.plus(drill_space(&spec.backup, largest).max(working_space(&spec.backup, spec.quota)))
         } else {
             largest
         };
@@ -154,18 +146,18 @@ impl DiskUsage {
         }
         let jobs = database
             .times(spec.backup.kept_count())
-            .plus(drill_space(spec, database));
+            .plus(working_space(&spec.backup, database));
         recommended.max(jobs.plus(ByteSize::from_bytes(self.server_need(spec, database))))
     }
 
     /// The number of backups that stay once the database has reached its quota. 0 if none can be replaced by a new one.
     pub(crate) fn backups_at_quota(&self, spec: &Spec) -> u64 {
-        let taken = self.server_need(spec, spec.quota) + sum([self.required_archive()]);
+        let taken = self.server_need(spec, spec.quota);
         let (rest, size) = (self.capacity().bytes().saturating_sub(taken), spec.quota.bytes());
         if rest / 2 < size {
             return 0;
         }
-        (rest.saturating_sub(drill_space(spec, spec.quota).bytes()) / size).max(1)
+        (rest.saturating_sub(working_space(&spec.backup, spec.quota).bytes()) / size).max(1)
     }
 
     /// The size up to which a growing database gets backups, in steps of a hundredth of its quota.
@@ -174,8 +166,8 @@ impl DiskUsage {
             let mut then = self.clone();
             then.database = self.database.and(Some(*size));
             then.log = self.log.map(|log| log.plus(*size).min(ByteSize::from_bytes(LOG_USUAL)));
-            then.backups = Some(*size);
-            let used = sum([then.database, then.log, then.backups, then.required_archive()]);
+            (then.backups, then.archive) = (Some(*size), None);
+            let used = sum([then.database, then.log, then.backups]);
             then.file_system.available = ByteSize::from_bytes(self.capacity().bytes().saturating_sub(used));
             then.divide(spec).missing_to_run(size.bytes()) == 0
         };
@@ -184,10 +176,6 @@ impl DiskUsage {
             .take_while(can_be_replaced)
             .last()
             .unwrap_or(ByteSize::from_bytes(0))
-    }
-
-    fn required_archive(&self) -> Option<ByteSize> {
-        if self.is_archive_default { None } else { self.archive }
     }
 
     /// The quota with its reserve, and the log. A member of a cluster also keeps its `database` while it receives a
@@ -202,73 +190,63 @@ impl DiskUsage {
     }
 }
 
-/// Each method named `missing_…` returns the bytes that must be freed first; 0 if there is enough space.
 impl Shares {
     pub(crate) fn server_growth(&self) -> ByteSize {
         ByteSize::from_bytes(self.server_growth)
     }
 
-    /// The bytes that a job can get by removing a default archive.
-    pub(crate) fn default_archive(&self) -> u64 {
-        self.default_archive
+    /// The bytes that the jobs may store, if `reserved` bytes of their share stay free. A small disk reserves none.
+    pub(crate) fn limit(&self, reserved: u64) -> u64 {
+        self.rest.saturating_sub(reserved).max(self.floor)
     }
 
-    /// For the server's next writes, after a job has written `bytes`.
-    pub(crate) fn missing_for_server(&self, bytes: u64) -> u64 {
-        self.missing_to_leave(self.headroom(), bytes, 0)
+    /// The bytes that the jobs may store, if `free` bytes of the file system stay available. `None` if that many would not
+    /// be available without any stored file.
+    pub(crate) fn limit_leaving(&self, free: u64) -> Option<u64> {
+        (self.available + self.stored).checked_sub(self.deficit + free)
     }
 
-    /// For the stored files to be within the jobs' share, of which a drill takes `for_drill`.
-    pub(crate) fn missing_to_keep(&self, for_drill: u64) -> u64 {
-        self.stored
-            .saturating_sub(self.rest.saturating_sub(for_drill).max(self.floor))
-    }
-
-    /// For a job that needs `bytes` while it runs.
-    pub(crate) fn missing_to_run(&self, bytes: u64) -> u64 {
-        self.missing_after_freeing(0, bytes)
-    }
-
-    /// Like [`Shares::missing_to_run`], once `freed` bytes of the stored files are gone. A job is short, so it may borrow
-    /// from the server, which keeps a quarter of the space that it does not use yet.
-    pub(crate) fn missing_after_freeing(&self, freed: u64, bytes: u64) -> u64 {
-        let quarter = (self.available + self.stored) / 4;
-        self.missing_to_leave(quarter.min(self.server_growth).max(self.headroom()), bytes, freed)
-    }
-
-    /// For `bytes` more of a required archive, which must leave space for the `next_backup`. On a small disk, backups may have
-    /// the whole share, and the next one displaces them.
-    pub(crate) fn missing_for_archive(&self, bytes: u64, next_backup: u64) -> u64 {
-        let staying = if self.rest > self.floor {
-            self.stored
-        } else {
-            self.archive
-        };
-        let to_keep = (staying + bytes + next_backup).saturating_sub(self.rest.max(self.floor));
-        self.missing_to_run(bytes + next_backup).max(to_keep)
-    }
-
-    /// Whether `bytes` fit beside all that the server needs. A job then lacks no space, whatever the jobs have stored.
-    pub(crate) fn has_spare(&self, bytes: u64) -> bool {
-        self.missing_to_leave(self.server_growth.max(self.headroom()), bytes, 0) == 0
-    }
-
-    fn headroom(&self) -> u64 {
+    /// The free bytes that the server needs for its next writes.
+    pub(crate) fn headroom(&self) -> u64 {
         SERVER_HEADROOM.min(self.server_growth).max(DATABASE_STEP.bytes())
     }
 
-    fn missing_to_leave(&self, kept_free: u64, bytes: u64, freed: u64) -> u64 {
-        bytes
-            .saturating_add(kept_free + self.deficit)
-            .saturating_sub(self.available + freed)
+    /// The free bytes that a job needs in order to write `bytes`. A job is short, so it may borrow from the server, which
+    /// keeps a quarter of that sum.
+    pub(crate) fn needed_to_run(&self, bytes: u64) -> u64 {
+        bytes.saturating_add((bytes / 3).min(self.server_growth).max(self.headroom()))
+    }
+
+    /// The bytes that must be freed until `free` bytes are available.
+    pub(crate) fn missing(&self, free: u64) -> u64 {
+        free.saturating_add(self.deficit).saturating_sub(self.available)
+    }
+
+    pub(crate) fn missing_to_run(&self, bytes: u64) -> u64 {
+        self.missing(self.needed_to_run(bytes))
     }
 }
 
-/// The most that a drill needs for a backup of this size.
-pub(crate) fn drill_space(spec: &Spec, backup: ByteSize) -> ByteSize {
-    // Besides the restored data: the result of a replay, and a download before and after its decryption.
-    let copies = 1 + u64::from(spec.backup.archive.is_required()) + 2 * u64::from(spec.backup.remote.is_some());
-    with_drill_log(backup.times(copies))
+/// The room for a recovery of a `database` from a backup and the log archive: a working copy, and the result. Each may be an
+/// eighth larger, because a replay delays its compactions.
+pub(crate) fn recovery_space(database: ByteSize) -> ByteSize {
+    let copy = database.bytes() + database.bytes() / 8;
+    ByteSize::from_bytes(copy).plus(DATABASE_STEP).times(2)
+}
+
+/// The most that a drill or a recovery needs.
+pub(crate) fn working_space(settings: &Backup, database: ByteSize) -> ByteSize {
+    let for_drill = drill_space(settings, database);
+    if settings.archive.enabled {
+        for_drill.max(recovery_space(database))
+    } else {
+        for_drill
+    }
+}
+
+/// The restored data of a drill, and a download before and after its decryption.
+fn drill_space(settings: &Backup, backup: ByteSize) -> ByteSize {
+    with_drill_log(backup.times(if settings.remote.is_some() { 3 } else { 1 }))
 }
 
 pub(crate) fn with_drill_log(size: ByteSize) -> ByteSize {

@@ -33,6 +33,12 @@ fn with_backups(mut usage: DiskUsage, mib: u64) -> DiskUsage {
     usage
 }
 
+impl Shares {
+    fn missing_to_keep(&self, reserved: u64) -> u64 {
+        self.stored.saturating_sub(self.limit(reserved))
+    }
+}
+
 fn spec(text: &str) -> Spec {
     crate::config::parse(text, None).expect("a configuration")
 }
@@ -58,7 +64,7 @@ fn small_store_gets_backups_and_drills_on_a_disk_of_any_size() {
         );
         assert_eq!(shares.missing_to_run(16 * MIB), 0, "{capacity}");
         assert_eq!(
-            shares.missing_to_run(drill_space(&spec, ByteSize::from_mib(16)).bytes()),
+            shares.missing_to_run(drill_space(&spec.backup, ByteSize::from_mib(16)).bytes()),
             0,
             "{capacity}"
         );
@@ -116,31 +122,6 @@ fn more_space_or_a_lower_quota_never_costs_a_backup() {
 }
 
 #[test]
-fn default_archive_of_any_size_costs_no_backup() {
-    let mut random = fastrand::Rng::with_seed(1);
-    for _ in 0..10_000 {
-        let (stored, free) = (random.u64(0..5000), random.u64(0..5000));
-        let mut without = with_backups(disk(stored + free, 0), stored);
-        (without.database, without.log, without.is_archive_default) = (None, None, true);
-        let (mut with, archive) = (without.clone(), random.u64(0..=free));
-        with.archive = Some(ByteSize::from_mib(archive));
-        with.file_system.available = ByteSize::from_mib(free - archive);
-
-        let wanted = random.u64(0..5000) * MIB;
-        let verdicts = |usage: &DiskUsage| {
-            let shares = usage.divide(&DEFAULTS);
-            [
-                shares.missing_to_keep(wanted),
-                shares.missing_after_freeing(shares.default_archive(), wanted),
-                usage.backups_at_quota(&DEFAULTS),
-                usage.recommended_capacity(&DEFAULTS).bytes(),
-            ]
-        };
-        assert_eq!(verdicts(&with), verdicts(&without), "{stored} {free} {archive}");
-    }
-}
-
-#[test]
 fn space_that_root_has_taken_from_its_reserve_is_missing_too() {
     let mut usage = with_backups(disk(1000, 0), 1000);
     (usage.database, usage.log) = (None, None);
@@ -154,7 +135,7 @@ fn recommended_capacity_allows_backups_and_drills_up_to_the_hard_limit() {
     let configurations = [
         "",
         "storage.quota_guard = false",
-        "backup.archive.enabled = true",
+        "backup.archive.enabled = false",
         include_str!("../../../tests/golden/fleet/config.toml"),
         include_str!("../../../tests/golden/static-five/config.toml"),
     ];
@@ -182,9 +163,12 @@ fn check_jobs_on_recommended_disk(spec: &Spec, database: ByteSize, log: u64) {
     let shares = usage.divide(spec);
     let missing = [
         shares.missing_to_run(database.bytes()),
-        shares.missing_to_run(drill_space(spec, database).bytes()),
+        shares.missing_to_run(drill_space(&spec.backup, database).bytes()),
     ];
     assert_eq!(missing, [0, 0], "quota {}: {usage:?}", spec.quota);
+    if spec.backup.archive.enabled && database <= spec.quota {
+        assert_eq!(shares.missing(recovery_space(database).plus(DATABASE_STEP).bytes()), 0);
+    }
 }
 
 #[test]
@@ -193,7 +177,7 @@ fn number_and_size_of_backups_follow_the_capacity() {
     let recommended = disk(0, 0).recommended_capacity(&spec).bytes() / MIB;
     let counts = [4096, recommended, recommended + 23 * 2048].map(|capacity| disk(capacity, 0).backups_at_quota(&spec));
     assert_eq!(counts, [0, 1, 24]);
-    assert_eq!(disk(4096, 0).largest_backup(&spec).bytes() / MIB, 1003);
+    assert_eq!(disk(4096, 0).largest_backup(&spec).bytes() / MIB, 1105);
 }
 
 #[test]
@@ -204,31 +188,4 @@ fn backups_have_their_own_disk_to_themselves() {
         ..with_backups(disk(1000, 0), 1000)
     };
     assert_eq!(own.divide(&spec("")).missing_to_keep(0), 0);
-}
-
-#[test]
-fn spare_space_allows_the_archive_to_grow_whatever_is_stored() {
-    let (mut random, mut spare_count) = (fastrand::Rng::with_seed(1), 0);
-    for _ in 0..10_000 {
-        let scale = 1 << random.u32(4..16);
-        let mut mib = || random.u64(0..scale);
-        let (database, free, wanted, next_backup) = (mib(), mib(), mib() * MIB / 8, mib() * MIB / 8);
-        let mut usage = disk(database + free, database);
-        (usage.backups, usage.archive) = (None, None);
-        if free % 4 == 0 {
-            (usage.database, usage.log) = (None, None);
-        }
-        if !usage.divide(&DEFAULTS).has_spare(wanted + next_backup) {
-            continue;
-        }
-
-        spare_count += 1;
-        (usage.backups, usage.archive) = (Some(ByteSize::from_mib(mib())), Some(ByteSize::from_mib(mib())));
-        assert_eq!(
-            usage.divide(&DEFAULTS).missing_for_archive(wanted, next_backup),
-            0,
-            "{usage:?}"
-        );
-    }
-    assert!(spare_count > 1000);
 }

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use nix::unistd::User;
 
 use super::{Observer, ReadErrors};
-use crate::backup::{BackupError, LastDrill, LocalBackups};
+use crate::backup::{BackupError, LastDrill, LocalBackups, prunable_bytes};
 use crate::client::contact::own_peer;
 use crate::command::Failure;
 use crate::config::{AbsolutePath, ByteSize, ClientEntry, Cluster, Compaction, Spec, TlsMode, shared_ca_risk};
+use crate::desired::PKI_UNIT;
 use crate::desired::space::{DiskUsage, FileSystem};
 use crate::desired::state::{PENDING_PATH, READ_ONLY_SOCKET_UNIT, desired_units};
-use crate::desired::{ARCHIVE_UNIT, PKI_UNIT};
 use crate::diagnosis::BackupAge;
 use crate::diagnosis::evidence::DeniedPath;
 use crate::diagnosis::observation::{
@@ -182,22 +182,22 @@ pub(super) fn units(spec: &Spec) -> Observed<Vec<Unit>> {
     // The signer exits when it is not needed.
     let is_idle_signer =
         |Unit { state, .. }: &Unit| state.name == PKI_UNIT && !state.is_active && state.failure.is_none();
-
-    // After an upgrade, the archiver of a default archive is only one of the pending changes.
-    let is_pending_archiver =
-        |Unit { state, .. }: &Unit| state.name == ARCHIVE_UNIT && state.is_missing && spec.backup.archive.is_default;
-    Ok(units
-        .filter(|unit| !is_idle_signer(unit) && !is_pending_archiver(unit))
-        .collect())
+    Ok(units.filter(|unit| !is_idle_signer(unit)).collect())
 }
 
 fn disk(spec: &Spec, dir: &Path, errors: &mut ReadErrors) -> Option<Disk> {
     let usage = errors.keep(DiskUsage::measure(spec, dir))?;
     let (shares, file_system) = (usage.divide(spec), usage.file_system);
-    let backups = LocalBackups::configured(spec);
-    let has_backups = usage.backups.is_some_and(|size| size.bytes() > 0);
-    let prunable = has_backups
-        .then(|| errors.keep(backups.prunable_bytes(usage.clone())))
+
+    // A plan examines every segment once more, so it is made only if the jobs may have some of the server's space.
+    let stored: u64 = [usage.backups, usage.archive]
+        .into_iter()
+        .flatten()
+        .map(ByteSize::bytes)
+        .sum();
+    let is_short = stored > 0 && shares.missing(shares.server_growth().bytes().max(shares.headroom())) > 0;
+    let prunable = is_short
+        .then(|| errors.keep(prunable_bytes(LocalBackups::configured(spec))))
         .flatten();
 
     let own = [

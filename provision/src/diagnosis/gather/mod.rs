@@ -156,6 +156,7 @@ impl<'a> Observer<'a> {
             (listed.map(|part| part.wait_up_to(LISTING_TIMEOUT)), LISTING_TIMEOUT)
         };
         let archive = is_extended.then(|| stored::archive_verdict(spec, has_bucket_failed, listed.as_ref()));
+        let archive = archive.unwrap_or_default();
         let (members, comparison) = (members.wait(), comparison.map(Part::wait).unwrap_or_default());
         errors.0.extend(members.errors.0);
         let evidence = proposal.zip(other_store).map(|(proposal, other_store)| {
@@ -246,7 +247,10 @@ impl<'a> Observer<'a> {
                 silent_signer,
                 rotation,
                 bucket: bucket.map(|bucket| Ok(bucket?.url)),
-                archive: archive.flatten(),
+                archive: archive.state,
+                archive_pause: archive.pause,
+                restorable_since: archive.restorable_since,
+                has_one_disk: matches!(&listed, Some(Ok(stored)) if stored.has_one_disk),
                 ca_to_keep: listed.as_ref().and_then(|listed| stored::ca_to_keep(spec, listed)),
                 loss_without_members: listed.map(|listed| listed.map_or_else(DiskLoss::unknown, |stored| stored.loss)),
                 evidence,

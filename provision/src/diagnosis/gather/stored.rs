@@ -7,7 +7,7 @@ use super::TIMEOUT;
 use crate::backup::catalog::ahead::{self, Ahead};
 use crate::backup::catalog::{BackupRepository, Listings};
 use crate::backup::ownership::{CloneSign, HostIdentity};
-use crate::backup::stored::Incarnation;
+use crate::backup::stored::{Incarnation, TimeRange};
 use crate::backup::{self, BackupError, UnixTime};
 use crate::client::{MemberAddress, MemberClient};
 use crate::command::Failure;
@@ -15,7 +15,7 @@ use crate::config::{Cluster, Spec};
 use crate::desired::ARCHIVE_UNIT;
 use crate::diagnosis::DiskLoss;
 use crate::diagnosis::observation::Observed;
-use crate::host::disk::backup_place::{is_archived, is_on_data_disk};
+use crate::host::disk::backup_place::is_on_data_disk;
 use crate::host::maintenance::{self, ArchiveState};
 use crate::host::unit_state;
 use crate::pki::{self, CertDir};
@@ -28,8 +28,11 @@ use crate::{clock, paths};
 const ARCHIVE_AGE_MAX: Duration = Duration::from_secs(180);
 
 pub(super) struct Stored {
-    /// What the archive can restore, or why it is not current.
-    archive: Observed<String>,
+    span: Observed<TimeRange>,
+    /// Whether the member's incarnation, or this host's first backup of it, is recent.
+    is_new: bool,
+    /// Whether all backups share the data's disk.
+    pub(super) has_one_disk: bool,
     /// What the loss of the data's disk would cost, if no other member had the data.
     pub(super) loss: DiskLoss,
     /// The CA that a recovery would get from the bucket.
@@ -55,15 +58,22 @@ pub(super) fn list(spec: &Spec, listings: &Listings) -> Observed<Stored> {
 
     let current = lineage.incarnations.last().filter(|last| last.replaced_at.is_none());
     let now = position.map_or_else(clock::unix_seconds, |position| position.now);
-    let loss = match is_on_data_disk(spec, spec.backup.dir.as_path()) {
+    let is_on_data_disk = is_on_data_disk(spec, spec.backup.dir.as_path());
+    let has_one_disk = spec.backup.enabled && spec.backup.remote.is_none() && matches!(is_on_data_disk, Ok(true));
+    let loss = match is_on_data_disk {
         _ if host.running.is_none() && host.incarnation.is_none() => {
             DiskLoss::unknown("neither the member nor its directory says which store it has")
         }
         Ok(is_on_data_disk) => loss(spec, current.cloned(), is_on_data_disk, now),
         Err(error) => DiskLoss::unknown(error.to_string()),
     };
+    let first_backup = current.and_then(|store| store.bases.iter().map(|base| base.meta.finished()).min());
+    let began = first_backup.or(host.incarnation.map(backup::stored::start_of));
+    let age = began.map(|time| UnixTime::now().since(time));
     Ok(Stored {
-        archive: restorable_span(spec, current, &host, now),
+        span: restorable_span(spec, current, now),
+        is_new: age.is_some_and(|age| age < ARCHIVE_AGE_MAX),
+        has_one_disk,
         loss,
         ca: current.and_then(ca_in_bucket),
     })
@@ -113,7 +123,7 @@ fn loss(spec: &Spec, store: Option<Incarnation>, is_on_data_disk: bool, now: u64
         },
         Some(UnixTime(end)) => {
             let seconds = now.saturating_sub(end).max(1);
-            if seconds <= archive_age_max(spec) && is_archived(spec, spec.backup.dir.as_path()) {
+            if seconds <= archive_age_max(spec) && spec.backup.archive.enabled {
                 DiskLoss::LastSeconds { seconds }
             } else {
                 DiskLoss::SinceArchive { unix_seconds: end }
@@ -122,25 +132,25 @@ fn loss(spec: &Spec, store: Option<Incarnation>, is_on_data_disk: bool, now: u64
     }
 }
 
-fn restorable_span(spec: &Spec, current: Option<&Incarnation>, host: &HostIdentity, now: u64) -> Observed<String> {
+/// The last span of time that the archive can restore, or why it is not current.
+fn restorable_span(spec: &Spec, current: Option<&Incarnation>, now: u64) -> Observed<TimeRange> {
     let Some(span) = current.and_then(|current| current.spans().pop()) else {
-        // The archiver of a new or recovered cluster first makes a backup.
-        let age = host
-            .incarnation
-            .map(|id| clock::unix_seconds().saturating_sub(backup::stored::start_of(id).0));
-        let is_new = age.is_some_and(|age| age < ARCHIVE_AGE_MAX.as_secs());
-        if is_new && unit_state(ARCHIVE_UNIT).as_deref() == Some("active") {
-            return Ok("the cluster is new, and its archive is just beginning".to_owned());
-        }
         return Err("no point in time of this member's incarnation of the cluster can be restored".to_owned());
     };
-
-    let (from, until) = (span.start().to_string(), span.end().to_string());
     if now.saturating_sub(span.end().0) > archive_age_max(spec) {
-        Err(format!("nothing after {until} can be restored"))
-    } else {
-        Ok(format!("any second from {from} to {until} can be restored"))
+        return Err(format!("nothing after {} can be restored", span.end()));
     }
+    Ok(span)
+}
+
+/// The state of the log archive.
+#[derive(Default)]
+pub(super) struct ArchiveVerdict {
+    /// What it can restore, or why it has failed. `None` if it is turned off.
+    pub(super) state: Option<Observed<String>>,
+    /// Why it is not current, if that is no failure.
+    pub(super) pause: Option<String>,
+    pub(super) restorable_since: Option<u64>,
 }
 
 /// `listed` is the result of the listing, if there was one.
@@ -148,35 +158,61 @@ pub(super) fn archive_verdict(
     spec: &Spec,
     has_bucket_failed: bool,
     listed: Option<&Observed<Stored>>,
-) -> Option<Observed<String>> {
-    if !is_archived(spec, spec.backup.dir.as_path()) {
-        return None;
+) -> ArchiveVerdict {
+    let mut verdict = ArchiveVerdict::default();
+    let failed = |why: String| ArchiveVerdict {
+        state: Some(Err(why)),
+        ..ArchiveVerdict::default()
+    };
+    if !spec.backup.archive.enabled {
+        return verdict;
     }
     if has_bucket_failed {
-        let problem = "changes cannot be archived, and the archive cannot be read, until the bucket works again";
-        return Some(Err(problem.to_owned()));
+        return failed(
+            "changes cannot be archived, and the archive cannot be read, until the bucket works again".to_owned(),
+        );
     }
 
     let state = match maintenance::archive_state(Path::new(paths::ARCHIVE_STATE)) {
+        Ok(Some(ArchiveState { problem: Some(why), .. })) => return failed(why),
         Ok(state) => state,
-        Err(error) => return Some(Err(error.with_advice())),
+        Err(error) => return failed(error.with_advice()),
     };
-    if let Some(problem) = state.as_ref().and_then(|state| state.problem.clone()) {
-        return Some(Err(problem));
-    }
-    let span = match listed? {
-        Ok(stored) if spec.backup.archive.is_default => stored.archive.clone(),
-        Ok(stored) => return Some(stored.archive.clone()),
-        Err(error) => return Some(Err(error.clone())),
+    let stored = match listed {
+        Some(Ok(stored)) => stored,
+        Some(Err(error)) => return failed(error.clone()),
+        None => return verdict,
     };
 
-    // A default archive may be short or paused. It fails only if its archiver has gone silent.
-    let (Ok(text) | Err(text)) = &span;
-    Some(match state {
-        Some(ArchiveState { pause: Some(why), .. }) => Ok(format!("{text}; it pauses: {why}")),
-        Some(state) if clock::unix_seconds().saturating_sub(state.unix_seconds) > archive_age_max(spec) => span,
-        _ => Ok(text.clone()),
-    })
+    let is_fresh =
+        |state: &ArchiveState| clock::unix_seconds().saturating_sub(state.unix_seconds) <= archive_age_max(spec);
+    let pause = match state {
+        None => Some("the archiver has not run yet".to_owned()),
+        Some(state) if is_fresh(&state) => state.pause.or(Some("the archiver is catching up".to_owned())),
+        Some(_) => None,
+    };
+    let text = match (&stored.span, pause) {
+        (Ok(span), _) => {
+            let (from, until) = (span.start(), span.end());
+            verdict.restorable_since = Some(from.0);
+            let reach = sizing::describe_span(UnixTime::now().since(*from).as_secs_f64());
+            format!(
+                "a mistake can be undone up to about {reach} back: any second from {from} to {until} can be restored"
+            )
+        }
+        // The archiver of a new member first makes a backup.
+        (Err(_), _) if stored.is_new && unit_state(ARCHIVE_UNIT).as_deref() == Some("active") => {
+            "the archive is just beginning".to_owned()
+        }
+        (Err(gap), Some(why)) => {
+            let text = format!("{gap}: {why}");
+            verdict.pause = Some(why);
+            text
+        }
+        (Err(gap), None) => return failed(gap.clone()),
+    };
+    verdict.state = Some(Ok(text));
+    verdict
 }
 
 pub(super) fn find_other_store(spec: &Spec, listings: &Listings) -> Observed<(Option<Ahead>, Option<CloneSign>)> {
@@ -236,7 +272,7 @@ mod tests {
 
     /// The store has a local backup at the time 1000, and an archive from then up to `archive_end`.
     fn loss_at(now: u64, archive_end: Option<u64>, is_on_data_disk: bool) -> String {
-        let spec = crate::config::parse("backup.archive.enabled = true", None).expect("valid");
+        let spec = crate::config::parse("", None).expect("valid");
         let mut meta = example_meta("c", "holdfast-19700101T001640Z-r10");
         (meta.log_index, meta.completed) = (Some(LogIndex(10)), Some(1000));
         let first = segment_after(Segment::default(), 10, 990, 999);

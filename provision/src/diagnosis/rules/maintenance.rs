@@ -110,6 +110,7 @@ pub(super) fn findings(member: &Member, observation: &Observation) -> Vec<Findin
         rules.backups(backups);
     }
     rules.records();
+    rules.second_copy();
     rules.findings
 }
 
@@ -232,6 +233,15 @@ impl HostRules<'_> {
                 error,
                 "a restore would lack recent writes",
                 remedy,
+            );
+        } else if let Some(why) = &extended.archive_pause {
+            let log = Remedy::look(Look::Journal("holdfast-archive")).note("to look for the cause, if that lasts");
+            self.add(
+                State::Notice,
+                "the log archive is not current yet",
+                why,
+                "a restore would lack recent writes",
+                log,
             );
         }
     }
@@ -420,6 +430,18 @@ impl HostRules<'_> {
                 EFFECT,
                 remedy,
             );
+        }
+    }
+
+    /// In a cluster, the other members have a copy.
+    fn second_copy(&mut self) {
+        if self.observation.extended.has_one_disk && self.observation.voters.len() <= 1 {
+            let remedy = Remedy::new(Step::Reload).after_edit("set backup.remote, or move backup.dir to another disk");
+            let (cause, effect) = (
+                "the only backups are on the data's disk",
+                "its loss would cost everything",
+            );
+            self.add(State::Notice, cause, "", effect, remedy);
         }
     }
 

@@ -9,7 +9,6 @@ use nix::sys::statvfs::statvfs;
 
 use crate::config::{ByteSize, Spec};
 use crate::desired::space::{DiskUsage, FileSystem};
-use crate::host::disk::backup_place::is_archived;
 use crate::host::disk::mount::mount_of;
 use crate::host::{HostError, file_error, is_set_aside};
 
@@ -38,6 +37,12 @@ impl FileSystem {
     }
 }
 
+/// The number of further files that fit on the file system of `dir`. `None` if it has no fixed number of inodes.
+pub(crate) fn free_inodes(dir: &Path) -> Result<Option<u64>, HostError> {
+    let found = statvfs(dir).map_err(|errno| file_error("examine", dir.display())(errno.into()))?;
+    Ok((found.files() > 0).then(|| found.files_available()))
+}
+
 impl DiskUsage {
     /// Measures the file system of `dir`. That examines every segment of an archive there.
     pub(crate) fn measure(spec: &Spec, dir: &Path) -> Result<DiskUsage, HostError> {
@@ -47,7 +52,6 @@ impl DiskUsage {
                 name.starts_with("holdfast-") || name.ends_with(".scratch")
             }),
             archive: size_if_on(dir, backups, |name| name == "log"),
-            is_archive_default: spec.backup.archive.is_default && is_archived(spec, backups),
             ..DiskUsage::without_backups(spec, dir)?
         })
     }
@@ -80,7 +84,6 @@ impl DiskUsage {
             log: size_if_on(dir, &log, |name| name.ends_with(".wal") || name.ends_with(".tmp")),
             backups: None,
             archive: None,
-            is_archive_default: false,
             set_aside: set_aside.iter().map(with_size).collect(),
             file_system: FileSystem::of(dir)?,
         })
@@ -165,36 +168,27 @@ fn entries(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
         .collect()
 }
 
+/// The size of a file, or of all files below a directory.
 pub(crate) fn allocated_bytes(path: &Path) -> u64 {
-    let mut allocation = Allocation::default();
-    allocation.add(path);
-    allocation.bytes
+    bytes_of(path.symlink_metadata(), &|| path.to_owned(), |_| true)
 }
 
-/// The number and the size of files.
-#[derive(Default)]
-pub(crate) struct Allocation {
-    pub(crate) files: u64,
-    pub(crate) bytes: u64,
+/// The part of [`allocated_bytes`] that a removal of `path` would free. A file with a second name stays.
+pub(crate) fn unshared_bytes(path: &Path) -> u64 {
+    bytes_of(path.symlink_metadata(), &|| path.to_owned(), |file| file.nlink() == 1)
 }
 
-impl Allocation {
-    /// Adds a file, or all files below a directory.
-    pub(crate) fn add(&mut self, path: &Path) {
-        self.add_examined(path.symlink_metadata(), &|| path.to_owned());
-    }
-
-    /// The server and the jobs remove files at any time, so one that cannot be read does not count.
-    fn add_examined(&mut self, metadata: std::io::Result<Metadata>, path: &dyn Fn() -> PathBuf) {
-        let Ok(metadata) = metadata else { return };
-        if metadata.is_dir() {
-            // An entry is examined relative to its open directory, which saves the kernel the lookup of the whole path.
-            for entry in std::fs::read_dir(path()).into_iter().flatten().flatten() {
-                self.add_examined(entry.metadata(), &|| entry.path());
-            }
-        } else {
-            self.files += 1;
-            self.bytes += metadata.blocks() * 512;
+/// The server and the jobs remove files at any time, so one that cannot be read does not count.
+fn bytes_of(metadata: std::io::Result<Metadata>, path: &dyn Fn() -> PathBuf, is_counted: fn(&Metadata) -> bool) -> u64 {
+    match metadata {
+        // An entry is examined relative to its open directory, which saves the kernel the lookup of the whole path.
+        Ok(metadata) if metadata.is_dir() => {
+            let entries = std::fs::read_dir(path()).into_iter().flatten().flatten();
+            entries
+                .map(|entry| bytes_of(entry.metadata(), &|| entry.path(), is_counted))
+                .sum()
         }
+        Ok(metadata) if is_counted(&metadata) => metadata.blocks() * 512,
+        _ => 0,
     }
 }

@@ -51,7 +51,7 @@ pub(crate) struct ArchiveState {
     /// Why the archiver is failing, if it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) problem: Option<String>,
-    /// What a default archive waits for, such as space. That is no failure. Absent before 0.6.0.
+    /// What the archiver waits for, such as its member. That is no failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pause: Option<String>,
 }

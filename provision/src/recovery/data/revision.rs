@@ -2,7 +2,7 @@
 //! seen, or that client's watch would miss changes.
 //!
 //! An earlier restore may have left no trace, so the revision is taken from the clock. "Revisions after a restore" in
-//! `docs/concepts/incarnations.md` has the rule and its limits for operators.
+//! `docs/concepts/stored-data.md` has the rule and its limits for operators.
 
 use std::time::Duration;
 

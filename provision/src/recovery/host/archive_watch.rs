@@ -4,15 +4,14 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::backup::stored::archive::{self, IDLE_INTERVAL, Segment};
+use crate::backup::ownership::{Place, next_segment_within};
+use crate::backup::stored::archive::{self, Segment};
 use crate::backup::{BackupError, UnixTime};
 use crate::clock::Deadline;
 use crate::config::{Backup, StoragePrefix};
 use crate::output::Output;
 use crate::recovery::liveness::{ArchiveActivity, Watch};
 
-/// How much an election, and the start of the new leader's archiver, may add to the time between two segments.
-const FAILOVER_DELAY: Duration = Duration::from_secs(20);
 /// A long interval must not prolong an outage.
 const WAIT_MAX: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,8 +23,8 @@ pub(super) fn watch(
     watch: Watch,
     output: &Output,
 ) -> Result<ArchiveActivity, BackupError> {
-    // Without a bucket, no other host writes to this archive.
-    if settings.remote.is_none() {
+    // No other host writes to an archive on this host's disk.
+    if settings.remote.is_none() && Place::of_dir(dir) == Place::Disk {
         return Ok(ArchiveActivity::default());
     }
     let storage = archive::open(settings, dir, origin)?;
@@ -45,12 +44,7 @@ pub(super) fn watch(
         });
     }
 
-    let mut interval = settings.archive.interval.as_duration();
-    let becomes_idle = head.end() + interval >= head.to + IDLE_INTERVAL;
-    if becomes_idle {
-        interval = interval.max(IDLE_INTERVAL);
-    }
-    let overdue = interval + FAILOVER_DELAY;
+    let overdue = next_segment_within(head, settings.archive.interval.as_duration());
     let wait = overdue.min(WAIT_MAX);
     output.progress(&format!(
         "Waiting {} s to see whether the log archive still grows",

@@ -108,8 +108,7 @@ fn find(rebuild: &Rebuild<'_>, origin: StoragePrefix) -> (CaChange, Option<Loss>
 /// `--force-new-cluster` is the way to become a store of its own. A member of a cluster needs it after a lost quorum too.
 fn is_clone(rebuild: &Rebuild<'_>, goal: Goal) -> bool {
     let host = HostIdentity::new(rebuild.spec, None, rebuild.member.data_dir(), rebuild.state_dir());
-    let has_moved = host.author.machine.is_some() && host.may_be_clone();
-    rebuild.is_alone() && (host.is_clone() || (has_moved && host.is_single && goal == Goal::ForceNewCluster))
+    rebuild.is_alone() && (host.is_clone() || (host.has_arrived() && host.is_single && goal == Goal::ForceNewCluster))
 }
 
 impl CaChange {

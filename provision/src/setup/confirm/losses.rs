@@ -5,7 +5,6 @@ use crate::command::guard::Loss;
 use crate::command::{CommandError, Hint};
 use crate::config::{ConfigSource, protection};
 use crate::desired::PKI_UNIT;
-use crate::host::disk::backup_place::is_archived;
 use crate::host::facts::Facts;
 use crate::host::records::state::Sha256Hex;
 use crate::invocation::prepare::{Configuration, PreparedTarget};
@@ -18,13 +17,10 @@ pub(crate) fn of_settings(prepared: &PreparedTarget) -> Vec<Loss> {
     if !store::exists(prepared) || wanted.is_from_deploy {
         return Vec::new();
     }
-    let mut losses = match &prepared.applied {
+    let losses = match &prepared.applied {
         Some(applied) => protection::losses(&applied.spec, &wanted.spec),
         None => protection::turned_off(&recorded_protections(&prepared.facts), &wanted.spec),
     };
-    if is_archived(&wanted.spec, wanted.spec.backup.dir.as_path()) {
-        losses.retain(|loss| loss.key != protection::ARCHIVE);
-    }
     let mut losses: Vec<Loss> = losses.iter().map(|loss| loss.on("this host")).collect();
 
     // After a purge, no member runs that could list its users, and the defaults would shut the applications out.

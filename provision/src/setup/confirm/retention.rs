@@ -5,7 +5,6 @@ use serde_json::json;
 use crate::backup::commands::expired_backups;
 use crate::config::{ByteSize, Retention};
 use crate::desired::space::DiskUsage;
-use crate::host::disk::backup_place::is_archived;
 use crate::invocation::prepare::PreparedTarget;
 use crate::output::Output;
 use crate::setup::warning::WarningTopic;
@@ -21,13 +20,12 @@ pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
     // A larger quota enlarges the server's share of the disk.
     if wanted.database_limit() > applied.spec.database_limit()
         && let Ok(usage) = DiskUsage::measure(wanted, new.dir.as_path())
-        && let excess @ 1.. = usage.divide(wanted).missing_to_keep(0)
+        && let Some(backups) = usage.backups
+        && let excess @ 1.. = backups.bytes().saturating_sub(usage.divide(wanted).limit(0))
     {
         let excess = ByteSize::from_bytes(excess).rounded();
         warn(
-            format!(
-                "the server will need {excess} that backups have now, so the next backup will delete the oldest ones"
-            ),
+            format!("the server will need {excess} that backups have now, so the oldest ones will be deleted"),
             json!({}),
         );
     }
@@ -54,10 +52,7 @@ pub(crate) fn warn(prepared: &PreparedTarget, output: &Output) {
         );
     }
 
-    let (had_archive, has_archive) = (
-        is_archived(&applied.spec, old.dir.as_path()),
-        is_archived(wanted, new.dir.as_path()),
-    );
+    let (had_archive, has_archive) = (old.archive.enabled, new.archive.enabled);
     let has_shorter_archive = had_archive && (!has_archive || new.archive.keep < old.archive.keep);
     if has_shorter_archive && has_archive {
         let (from, to) = (old.archive.keep, new.archive.keep);

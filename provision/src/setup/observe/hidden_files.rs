@@ -107,7 +107,7 @@ fn configured_files<'a>(spec: &'a Spec) -> Vec<ConfiguredFile<'a>> {
         let drill = (DRILL_UNIT, spec.drill.enabled);
         let all = [
             (BACKUP_UNIT, spec.backup.enabled),
-            (ARCHIVE_UNIT, spec.backup.archive.is_required()),
+            (ARCHIVE_UNIT, spec.backup.archive.enabled),
             drill,
         ];
         if let KeySource::Secret(source) = &remote.credentials {
@@ -158,14 +158,18 @@ mod tests {
     fn bucket_files_in_a_home_directory_are_reported() {
         let in_home = bucket("credentials = '/root/.aws/credentials'");
         let key = "backup.remote.credentials";
-        check(&in_home, "", &[(key, &[BACKUP_UNIT, DRILL_UNIT])]);
-        check(&in_home, "ProtectHome=read-only", &[(key, &[BACKUP_UNIT])]);
+        check(&in_home, "", &[(key, &[BACKUP_UNIT, ARCHIVE_UNIT, DRILL_UNIT])]);
+        check(
+            &in_home,
+            "ProtectHome=read-only",
+            &[(key, &[BACKUP_UNIT, ARCHIVE_UNIT])],
+        );
         check(&bucket("credentials = '/etc/holdfast/s3'"), "", &[]);
         check(
             &bucket("credentials = 'credential:s3'\nca_file = '/tmp/ca'\nidentity = '/home/ann/key'"),
             "",
             &[
-                ("backup.remote.ca_file", &[BACKUP_UNIT, DRILL_UNIT]),
+                ("backup.remote.ca_file", &[BACKUP_UNIT, ARCHIVE_UNIT, DRILL_UNIT]),
                 ("backup.remote.identity", &[DRILL_UNIT]),
             ],
         );

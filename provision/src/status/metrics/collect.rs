@@ -11,7 +11,6 @@ use crate::config::Spec;
 use crate::diagnosis::observation::{Conditions, MonitoredFile, Observed};
 use crate::diagnosis::{Advice, Finding, Observation};
 use crate::exit_code::Exit;
-use crate::host::disk::backup_place::is_archived;
 use crate::host::maintenance;
 use crate::host::maintenance::{RunHistory, relocate};
 use crate::paths;
@@ -234,15 +233,10 @@ fn record<T>(observed: Option<&Observed<T>>) -> Result<Option<&T>, CommandError>
 }
 
 fn archive(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), CommandError> {
-    let backup = &sources.spec.backup;
-    if !is_archived(sources.spec, backup.dir.as_path()) {
+    if !sources.spec.backup.archive.enabled {
         return Ok(());
     }
     let state = maintenance::archive_state(&relocate(sources.maintenance, paths::ARCHIVE_STATE));
-    // After an upgrade, a default archive begins with the next `apply`.
-    if backup.archive.is_default && matches!(state, Ok(None)) {
-        return Ok(());
-    }
     // An archiver that has never run is exported with timestamp 0, which fires the alert.
     let found = state.as_ref().ok().cloned().flatten().unwrap_or_default();
     page.set_integer("holdfast_archive_behind_seconds", found.behind_seconds);
@@ -537,7 +531,6 @@ mod tests {
         fixture.observed.findings = Situation::of_host(&fixture.spec, observation.clone())
             .diagnose()
             .findings;
-        fixture.spec.backup.archive.is_default = false;
         let collected = fixture.collect();
         assert_eq!(collected.errors, []);
         for line in [
@@ -655,6 +648,9 @@ mod tests {
     fn fresh_host_exports_no_run_history() {
         let mut fixture = Fixture::empty();
         fixture.spec.alerts.certificates.clear();
+        fixture.collect().assert_has("holdfast_archive_last_run_seconds 0");
+
+        fixture.spec.backup.archive.enabled = false;
         let collected = fixture.collect();
         assert_eq!(collected.errors, []);
         collected.assert_has("holdfast_backups 0");

@@ -12,10 +12,20 @@ const HEADINGS: [&str; 9] = [
 ];
 
 pub(crate) fn render(situation: &Situation, diagnosis: &Diagnosis) -> String {
-    let loss = format!(
+    let mut loss = format!(
         "Loss: {}.",
         DiskLoss::of_cluster(situation).describe(situation.observations())
     );
+    // Without a bucket, each host has its own archive.
+    let reaches = situation
+        .observations()
+        .filter_map(|host| host.extended.restorable_since);
+    if let Some(since) = reaches.max() {
+        loss += &format!(
+            "\nUndo: a mistake can be undone back to {}.",
+            timespec::format_utc(since)
+        );
+    }
     let mut sections = vec![diagnosis.headline(), table(situation, diagnosis), loss];
     // The links would fill the screen, and a finding names those that lose packets.
     let seen = situation

@@ -429,7 +429,16 @@ impl Rows<'_> {
             );
         }
         if let Some(archive) = &extended.archive {
-            self.add_result("archive", archive, json!({}));
+            let text = archive.as_ref().unwrap_or_else(|error| error);
+            self.add(
+                archive.is_ok() && extended.archive_pause.is_none(),
+                "archive",
+                text,
+                json!({}),
+            );
+        } else if extended.loss_without_members.is_some() {
+            let text = "turned off, so a mistake can be undone only within the members' history, or from a backup";
+            self.add(true, "archive", text, json!({}));
         }
         if extended.loss_without_members.is_some() {
             let loss = DiskLoss::of_host(self.observation);

@@ -396,7 +396,7 @@ pub(crate) fn keep_new_store(spec: &Spec) -> Result<(), BackupError> {
 /// Exchanges `records` with the bucket. A host that may be a clone only reads there, so that it cannot tell its original
 /// that writes are lost, nor give them up.
 pub(crate) fn exchange(records: &mut Records, settings: &Backup, host: &HostIdentity) -> Result<(), BackupError> {
-    if host.may_be_clone() {
+    if host.may_be_clone(UnixTime::now()) {
         records.fetch(settings)
     } else {
         records.share(settings)

@@ -90,15 +90,6 @@ impl Records {
         last_discovery.map_or(Protection::None, Protection::Until)
     }
 
-    /// The [`Records::protection`] as the Unix time up to which nothing may be pruned.
-    pub(crate) fn protected_until(dir: &Path, own: impl FnOnce() -> Option<u64>) -> Option<u64> {
-        match Records::protection(dir, own) {
-            Protection::None => None,
-            Protection::Until(time) => Some(time),
-            Protection::Unknown(_) => Some(u64::MAX),
-        }
-    }
-
     /// What the operator of the incarnation `serving` has to decide about, also if its record cannot be read.
     pub(crate) fn finding(&self, serving: StoragePrefix) -> Option<Ahead> {
         let unreadable = || self.damage().map(|(time, why)| Ahead::of_damage(why, time, serving));

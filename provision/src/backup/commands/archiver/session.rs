@@ -6,40 +6,28 @@ use prost::Message;
 use proto::holdfastpb::PastMoment;
 use serde_json::json;
 
-use super::shortening::{Maintenance, ROOM_MIN, no_room};
+use super::upkeep::Upkeep;
 use super::{ArchivedLog, Archiver, ArchiverRole, CHECK_INTERVAL, PHASE};
-use crate::backup::catalog::ahead::{self, Ahead, Records};
-use crate::backup::catalog::{BackupRepository, clone_check};
+use crate::backup::catalog::{BackupRepository, ahead, clone_check};
 use crate::backup::making::{SegmentWriter, source};
-use crate::backup::ownership::{HostIdentity, Lineage, Place};
-use crate::backup::pruning::{Shortenable, make_room};
+use crate::backup::ownership::HostIdentity;
+use crate::backup::pruning::space_after;
 use crate::backup::stored::archive::{self, ArchiveStore, EntryChecksum, IDLE_INTERVAL, Segment, SegmentChain};
 use crate::backup::stored::store::StoreError;
-use crate::backup::stored::{BackupError, BackupMeta, BackupName, BaseBackup, Incarnation, LogIndex, UnixTime};
+use crate::backup::stored::{BackupError, BackupMeta, BaseBackup, LogIndex, UnixTime};
 use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError, client_urls};
 use crate::clock;
-use crate::command::{CommandError, Failure};
-use crate::config::StoragePrefix;
-use crate::desired::space::DiskUsage;
+use crate::command::CommandError;
 use crate::output::StepStatus;
 
 /// Timeout for the next message of the log stream. A member sends one every second or two.
-const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum size of the entries that are buffered in memory before they are stored.
 const BUFFERED_BYTES_MAX: usize = 4 << 20;
-/// A check of the disk may examine every segment, so it is repeated only after this many bytes, or after this time.
-const SPACE_CHECK_BYTES: usize = 16 << 20;
-const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the final run before exit waits for a quorum to confirm that it has received all committed entries.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
-/// The longest time between two rounds of pruning.
-const UPKEEP_INTERVAL_MAX: Duration = Duration::from_secs(3600);
-/// The maximum number of segments removed between two messages, so that pruning does not delay archiving.
+/// The maximum number of segments that leave the bucket between two messages, so that pruning does not delay archiving.
 const REMOVALS_MAX: usize = 5;
-/// The delay before a failed backup is retried. It is long, because each attempt reads the whole database.
-const BACKUP_RETRY: Duration = Duration::from_secs(1800);
-/// How soon a default archive tries again to get the lock for its base backup.
-const LOCK_RETRY: Duration = Duration::from_secs(3);
 /// A margin for the delay between timestamping an entry and committing it.
 const COMMIT_MARGIN: Duration = Duration::from_secs(2);
 /// The number of consecutive checks that must find another host's segments before a conflict is reported. After a
@@ -47,27 +35,18 @@ const COMMIT_MARGIN: Duration = Duration::from_secs(2);
 /// which up to two checks find, and an upgrade stops those of up to six followers in a row.
 const CONTESTED_CHECKS: u32 = 2 * 6 + 1;
 /// The incarnation value for messages from a member that does not report its incarnation.
-const NO_INCARNATION: u64 = 0;
+pub(super) const NO_INCARNATION: u64 = 0;
 
-struct ArchiveSession<'a, 'c> {
-    archiver: &'a mut Archiver<'c>,
+pub(super) struct ArchiveSession<'a, 'c> {
+    pub(super) archiver: &'a mut Archiver<'c>,
     /// This host's member.
-    member: MemberClient,
+    pub(super) member: MemberClient,
     role: ArchiverRole,
-    position: &'a LogPosition,
-    storage: &'a ArchiveStore<'c>,
-    /// Segments to remove, oldest last, each with the id of its incarnation.
-    obsolete: Vec<(StoragePrefix, Segment)>,
-    upkeep_due: Instant,
+    pub(super) position: &'a LogPosition,
+    pub(super) storage: &'a ArchiveStore<'c>,
+    pub(super) upkeep: Upkeep,
     /// The number of consecutive checks that found new segments written by another host.
     contested: u32,
-    space_check_due: Instant,
-    /// The bytes that the last check of the disk has allowed, and that are not used yet.
-    allowed_bytes: usize,
-    /// The number of segments at the last check of a default archive's disk.
-    segment_count: u64,
-    /// Whether the bucket has refused a segment for lack of space.
-    is_bucket_full: bool,
 }
 
 pub(super) fn run(
@@ -85,46 +64,28 @@ pub(super) fn run(
         role,
         position,
         storage: &storage,
-        obsolete: Vec::new(),
-        upkeep_due: clock::now(),
+        upkeep: Upkeep::due_now(),
         contested: 0,
-        space_check_due: clock::now(),
-        allowed_bytes: 0,
-        segment_count: 0,
-        is_bucket_full: false,
     };
     let result = session.archive();
-    session.is_bucket_full = result
-        .as_ref()
-        .is_err_and(|error| matches!(error.downcast_ref(), Some(BackupError::Remote(error)) if error.is_full()));
 
-    // A full bucket or disk refuses every segment until something is removed.
+    // A full bucket refuses every segment until something is removed.
     if let Err(error) = &result
-        && matches!(
-            error.downcast_ref(),
-            Some(BackupError::Remote(StoreError::Refused { .. }) | BackupError::InsufficientSpace { .. })
-        )
-        && session.find_obsolete(position).is_ok()
+        && let Some(BackupError::Remote(refusal @ StoreError::Refused { .. })) = error.downcast_ref()
+        && session.plan_bucket(space_after(refusal)).is_ok()
     {
-        while !session.obsolete.is_empty() {
-            session.remove_obsolete();
-        }
-    }
-    if session.is_bucket_full && session.archiver.may_pause() {
-        return Err(BackupError::ArchivePaused("the bucket is full".to_owned()).into());
+        session.remove_obsolete(usize::MAX);
     }
     result
 }
 
 impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
     fn archive(&mut self) -> Result<(), CommandError> {
-        if self.archiver.local_backups().has_default_archive() {
-            self.claim_space(0)?;
-        }
         if let Err(error) = ahead::check_and_exchange(self.archiver.local_backups(), self.archiver.output) {
             self.archiver
                 .warn(&format!("the comparison with the backups is incomplete: {error}"));
         }
+        self.make_room()?;
         let mut writer = match SegmentChain::all(&self.storage.list()?).pop() {
             Some(chain) if chain.diverged_at().is_none() => SegmentWriter::after(self.storage, chain.head()),
             diverged => self.start_chain(diverged.map_or(UnixTime::MIN, |chain| chain.head().end()))?,
@@ -149,7 +110,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         self.follow(&local, &mut writer)
     }
 
-    fn host(&self) -> HostIdentity {
+    pub(super) fn host(&self) -> HostIdentity {
         let local = self.archiver.local_backups();
         HostIdentity::new(
             local.spec,
@@ -159,54 +120,10 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         )
     }
 
-    fn repository(&self) -> Result<BackupRepository<'c>, BackupError> {
+    pub(super) fn repository(&self) -> Result<BackupRepository<'c>, BackupError> {
         let local = self.archiver.local_backups();
         let repository = BackupRepository::open(&local.spec.backup, local.dir, self.archiver.output.bar(PHASE))?;
         Ok(repository.seen_by(&self.host()))
-    }
-
-    /// Whether the member has the last entry that changes the store in the chain up to `head`.
-    fn has_last_change(&mut self, head: Segment) -> Result<bool, BackupError> {
-        let chains = SegmentChain::all(&self.storage.list()?);
-        let Some(chain) = chains.iter().find(|chain| chain.head() == head) else {
-            return Ok(false);
-        };
-        let change = self.storage.last_change(chain);
-        let log = self
-            .member
-            .log(change.last.0, EntryChecksum::encode(change.entry_checksum));
-        Ok(change.entry_checksum.is_some() && log.and_then(|mut log| log.next(MESSAGE_TIMEOUT)).is_ok())
-    }
-
-    /// Records that the chain up to `head` has entries that the cluster has lost, unless the member has only discarded
-    /// them. This must precede the next chain, because no later run compares this one with the log.
-    fn record_if_ahead(&mut self, head: Segment, is_contradicted: bool) -> Result<(), BackupError> {
-        // After this read, a lagging follower has all committed entries.
-        self.member.check_linearizable_read()?;
-        let position = self.member.position()?;
-        self.check_incarnation(position.incarnation.unwrap_or(NO_INCARNATION))?;
-        if (!is_contradicted && position.applied_index >= head.last.0) || self.has_last_change(head)? {
-            return Ok(());
-        }
-
-        // What a clone has archived is not lost.
-        let own = self.repository()?.incarnation(position.storage_prefix())?;
-        if !own.of_copies.is_empty() && own.chains.iter().all(|chain| chain.head() != head) {
-            return Ok(());
-        }
-
-        let mut records = self.archiver.records(&position);
-        records.add(Ahead::of_archive(
-            self.storage,
-            head,
-            position.storage_prefix(),
-            position.now,
-        ))?;
-        ahead::exchange(&mut records, &self.archiver.configuration.spec.backup, &self.host())?;
-        if let Some(ahead) = records.undecided() {
-            self.archiver.warn(&format!("{ahead}. Next: provision recover"));
-        }
-        Ok(())
     }
 
     /// Starts a new chain. The chain starts at the oldest backup that was taken after `end` and that the
@@ -218,7 +135,6 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         self.check_incarnation(position.incarnation.unwrap_or(NO_INCARNATION))?;
         let (index, time, base) = match self.continued_backup(end)? {
             Some((index, meta)) => (index, meta.finished(), meta.name),
-            None if !self.has_room_for_base()? => return Err(no_room(self.archiver.local_backups()).into()),
             None => (
                 LogIndex(position.applied_index),
                 UnixTime(position.now),
@@ -228,17 +144,8 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         let writer = SegmentWriter::start_chain(self.storage, index, time - COMMIT_MARGIN)?;
         let text = format!("the archive begins after entry {index}, with {base}");
         self.archiver.output.log(StepStatus::Changed, PHASE, &text, json!({}));
-        self.upkeep_due = clock::now();
+        self.upkeep = Upkeep::due_now();
         Ok(writer)
-    }
-
-    /// A required archive always tries, and reports the failure.
-    fn has_room_for_base(&mut self) -> Result<bool, CommandError> {
-        if !self.archiver.local_backups().has_default_archive() {
-            return Ok(true);
-        }
-        let usage = Maintenance::new(self.archiver, &mut self.member).usage()?;
-        Ok(usage.allows_new_base(ROOM_MIN))
     }
 
     fn continued_backup(&mut self, end: UnixTime) -> Result<Option<(LogIndex, BackupMeta)>, BackupError> {
@@ -271,7 +178,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         Ok(None)
     }
 
-    fn check_incarnation(&self, found: u64) -> Result<(), BackupError> {
+    pub(super) fn check_incarnation(&self, found: u64) -> Result<(), BackupError> {
         if Some(found) == self.position.incarnation {
             return Ok(());
         }
@@ -349,14 +256,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             if !message.entries.iter().all(archive::is_read_only) {
                 changed = now;
             }
-            if let Err(error) = self.claim_space(message.encoded_len()) {
-                // On a full disk, the member still has the entries when there is space again.
-                let flushed = writer.flush();
-                if !self.archiver.may_pause() {
-                    flushed?;
-                }
-                return Err(error);
-            }
+            self.upkeep.count(message.encoded_len());
             writer.push(message)?;
             let is_idle = now - changed > IDLE_INTERVAL;
             let due = if is_idle { interval.max(IDLE_INTERVAL) } else { interval };
@@ -365,24 +265,22 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
                 now - stored + Duration::from_millis(500) >= due || writer.buffered_bytes() >= BUFFERED_BYTES_MAX;
             let is_check_due = checked.is_none_or(|checked| now - checked >= CHECK_INTERVAL);
             let is_last_run = self.archiver.is_last_run();
-            let may_store = is_store_due || is_check_due || is_last_run || now >= self.upkeep_due;
+            let is_upkeep_due = self.upkeep.is_due(now);
+            let may_store = is_store_due || is_check_due || is_last_run || is_upkeep_due;
             // The new settings may require encryption, so the buffered entries are left to the next process.
             if may_store && self.archiver.has_new_configuration() {
                 return Ok(());
             }
-            if is_store_due {
+            if is_store_due || is_upkeep_due {
                 writer.flush()?;
                 clone_check::record_archive_end(self.archiver.local_backups().state, writer.head());
                 stored = now;
             }
-            if now >= self.upkeep_due {
-                writer.flush()?;
-                self.upkeep()?;
-                if self.archiver.state.pause.is_some() {
-                    self.record(writer);
-                }
+            if is_upkeep_due {
+                self.keep_up()?;
+                self.record(writer);
             }
-            self.remove_obsolete();
+            self.remove_obsolete(REMOVALS_MAX);
 
             if last_run.is_none() && is_last_run {
                 last_run = self.member.position().ok().map(|it| (it, clock::now()));
@@ -397,64 +295,19 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
                 let has_other_archiver = self.has_other_archiver(checked_head, writer)?;
                 checked_head = writer.head();
                 self.record(writer);
-                if has_other_archiver || self.archiver.is_idle() {
+                self.check_free_space()?;
+                if has_other_archiver {
                     return Ok(writer.flush()?);
                 }
             }
         }
     }
 
-    /// Checks that a local archive has space for `bytes` more.
-    fn claim_space(&mut self, bytes: usize) -> Result<(), CommandError> {
-        let is_due = bytes > self.allowed_bytes || clock::now() >= self.space_check_due;
-        if is_due && self.archiver.configuration.spec.backup.remote.is_none() {
-            self.allowed_bytes = if self.archiver.local_backups().has_default_archive() {
-                self.shorten_for(bytes)?
-            } else {
-                self.check_share(bytes)?
-            };
-            self.space_check_due = clock::now() + SPACE_CHECK_INTERVAL;
-        }
-        self.allowed_bytes = self.allowed_bytes.saturating_sub(bytes);
-        Ok(())
-    }
-
-    /// Refuses to let a required archive take the server's share of the disk, or the space of the next backup. Returns the
-    /// bytes that it may write before the next check.
-    fn check_share(&mut self, bytes: usize) -> Result<usize, BackupError> {
-        let space = self.archiver.local_backups();
-        let (wanted, next_backup) = (bytes.max(SPACE_CHECK_BYTES), self.member.status()?.size.bytes());
-
-        // The size of the archive, for which every segment is examined, matters only if space is short.
-        let server = DiskUsage::without_backups(space.spec, space.dir)?.divide(space.spec);
-        if !server.has_spare(wanted as u64 + next_backup) {
-            let shares = space.shares()?;
-            space.require(&shares, shares.missing_for_archive(wanted as u64, next_backup))?;
-        }
-        Ok(wanted)
-    }
-
-    /// Like [`ArchiveSession::check_share`], for a default archive.
-    fn shorten_for(&mut self, bytes: usize) -> Result<usize, CommandError> {
-        let wanted = ROOM_MIN.max(bytes as u64);
-        let usage = make_room(&mut Maintenance::new(self.archiver, &mut self.member), wanted)?;
-        if usage.room() < wanted {
-            return Err(no_room(self.archiver.local_backups()).into());
-        }
-
-        // A job may have removed the segments that continue the newest backup.
-        if usage.segment_count < std::mem::replace(&mut self.segment_count, usage.segment_count) {
-            self.upkeep_due = clock::now();
-        }
-        let room = usize::try_from(usage.room()).unwrap_or(usize::MAX);
-        Ok(room.min(bytes.max(SPACE_CHECK_BYTES)))
-    }
-
     fn finish(&mut self, writer: &mut SegmentWriter<'_>) -> Result<(), CommandError> {
         writer.flush()?;
         self.record(writer);
-        while self.archiver.arguments.once && !self.obsolete.is_empty() {
-            self.remove_obsolete();
+        if self.archiver.arguments.once {
+            self.remove_obsolete(usize::MAX);
         }
         let last = writer.head().last;
         let text = format!("entries up to {last} are in {}", self.storage.display_location());
@@ -472,7 +325,7 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
             .map_or(0, |position| position.now.saturating_sub(head.end().0));
         let problem = if head.clock.is_none() {
             let text = "the newest entries have no timestamps, because the leader runs etcd or an earlier release";
-            if self.archiver.may_pause() {
+            if !self.archiver.arguments.once {
                 return self.archiver.record_pause(text.to_owned());
             }
             Some(text.to_owned())
@@ -505,167 +358,6 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         let status = self.member.status().ok();
         Ok(status.is_some_and(|it| it.leader_id.is_some_and(|leader| leader != it.member_id)))
     }
-
-    /// Takes a backup if the chain has no base backup, or none newer than `keep`. Also finds the segments that are no
-    /// longer needed.
-    fn upkeep(&mut self) -> Result<(), CommandError> {
-        let (arguments, output) = (self.archiver.arguments, self.archiver.output);
-        let keep = self.archiver.configuration.spec.backup.archive.keep.as_duration();
-        self.upkeep_due = clock::now() + (keep / 2).min(UPKEEP_INTERVAL_MAX);
-        let position = self.member.position().map_err(BackupError::from)?;
-        // After a move, a backup must say which machine writes the archive.
-        let machine = self.host().author.machine.unwrap_or_default();
-        let since = (UnixTime(position.now) - keep).max(machine.archives_from.unwrap_or_default());
-        let lineage = self.find_obsolete(&position)?;
-        let own = lineage.get(position.storage_prefix());
-        let newest = own.and_then(|own| own.starts_of(own.chains.last()?).pop());
-        let newest = newest.map(|start| start.time());
-        if newest > Some(since) {
-            self.archiver.backup_failed = None;
-            return Ok(());
-        }
-        let failed = self.archiver.backup_failed.as_ref();
-        if failed.is_none_or(|(at, _)| at.elapsed() >= BACKUP_RETRY) {
-            let (has_room, local) = (self.has_room_for_base()?, self.archiver.local_backups());
-            if !has_room && newest.is_some() {
-                return Ok(());
-            }
-            let mut maintenance = Maintenance::new(self.archiver, &mut self.member);
-            if !maintenance.try_lock()? {
-                // The other command may be making the backup.
-                self.upkeep_due = clock::now() + LOCK_RETRY;
-                return Ok(());
-            }
-            if !has_room {
-                // Segments that continue no backup would only make a recovery ask about them.
-                local.remove_archive(output)?;
-                return Err(no_room(local).into());
-            }
-            let made = maintenance.make_base();
-            drop(maintenance);
-            self.archiver.backup_failed = match made {
-                Ok(()) => None,
-                // A member error may be transient, so do not delay the next attempt.
-                Err(error)
-                    if member_error(&error).is_some()
-                        || matches!(error.downcast_ref(), Some(MemberError::Unreachable { .. })) =>
-                {
-                    return Err(error);
-                }
-                Err(error) if arguments.once => return Err(error),
-                Err(error) if self.archiver.may_pause() && super::is_cause_for_pause(&error) => return Err(error),
-                Err(error) => Some((
-                    clock::now(),
-                    format!("the backup that the archive needs has failed: {error}"),
-                )),
-            };
-        }
-        if self.archiver.backup_failed.is_some() {
-            self.upkeep_due = self.upkeep_due.min(clock::now() + IDLE_INTERVAL);
-        }
-        Ok(())
-    }
-
-    /// Finds the segments that are no longer needed, and returns this host's lineage.
-    fn find_obsolete(&mut self, position: &LogPosition) -> Result<Lineage, BackupError> {
-        let (spec, directory) = (self.archiver.local_backups().spec, self.archiver.local_backups().dir);
-        let (repository, host) = (self.repository()?, self.host());
-        let mut lineage = repository.lineage(&host)?;
-        // An archive in a bucket must not depend on this host's disk, so only backups that are stored in the same place
-        // as the archive count as base backups.
-        lineage.retain_bases(|base| base.remote.is_some() == spec.backup.remote.is_some());
-
-        let own = position.storage_prefix();
-        let since = match lineage.get(own) {
-            Some(own) => {
-                let since = keep_segments_since(&repository, own, UnixTime(position.now))?;
-                match own.newest_backup() {
-                    Some(newest) if self.is_bucket_full && spec.backup.archive.is_default => {
-                        since.max(newest.meta.usable_from().min(UnixTime(position.now)))
-                    }
-                    _ => since,
-                }
-            }
-            None => UnixTime::MIN,
-        };
-
-        // Another host may have found data that is ahead, or the operator may have given it up there.
-        let mut records = self.archiver.records(position);
-        records.fetch(&spec.backup)?;
-        ahead::adopt_decision(&mut self.member, &mut records)?;
-        let is_shared = spec.backup.remote.is_some() || Place::of_dir(directory) == Place::Shared;
-        let moved_at = host.unconfirmed_move(UnixTime(position.now)).filter(|_| is_shared);
-        let protected_until = Records::protected_until(directory, || position.incarnation).max(moved_at.map(|at| at.0));
-
-        self.obsolete.clear();
-        // A predecessor may be the source of a clone, which still runs and has its own retention.
-        let own_ids = repository.own_ids(&host);
-        let is_own = |incarnation: &&Incarnation| {
-            let has_only_own_backups = own_ids.contains(&incarnation.id) || incarnation.bases.is_empty();
-            incarnation.id == own || (spec.backup.remote.is_none() && has_only_own_backups)
-        };
-        for incarnation in lineage.incarnations.iter().filter(is_own) {
-            let all = repository.storage(incarnation.id)?.list()?;
-            let obsolete = incarnation
-                .obsolete_segments(&all, since)
-                .into_iter()
-                .filter(|segment| Some(segment.end().0) > protected_until);
-            self.obsolete.extend(obsolete.map(|it| (incarnation.id, it)));
-        }
-        self.obsolete.reverse();
-        Ok(lineage)
-    }
-
-    /// Removes obsolete segments. A bucket may refuse deletes by design, so a failed removal does not count as a
-    /// failure of the archive.
-    fn remove_obsolete(&mut self) {
-        let spec = &self.archiver.configuration.spec;
-        let directory = self.archiver.arguments.backup_dir.dir(spec);
-        let count = if spec.backup.remote.is_some() {
-            REMOVALS_MAX
-        } else {
-            100 * REMOVALS_MAX
-        };
-        let now = self.obsolete.split_off(self.obsolete.len().saturating_sub(count));
-        let removed = now.iter().rev().try_for_each(|(id, segment)| {
-            if *id == self.position.storage_prefix() {
-                self.storage.remove(*segment)
-            } else {
-                archive::open(&spec.backup, directory, *id)?.remove(*segment)
-            }
-        });
-        if let Err(error) = removed {
-            self.obsolete.clear();
-            if !std::mem::replace(&mut self.archiver.has_reported_pruning, true) {
-                self.archiver
-                    .warn(&format!("old segments stay in the archive: {}", error.with_advice()));
-            }
-        }
-    }
-}
-
-/// The time from which on all segments stay. That is the start of the retention period, unless the backup before
-/// that start could not be read: the segments that continue it are needed once it is readable again.
-fn keep_segments_since(
-    repository: &BackupRepository<'_>,
-    own: &Incarnation,
-    now: UnixTime,
-) -> Result<UnixTime, BackupError> {
-    let since = own.retained_since(&repository.settings.archive, now);
-    let Some(remote) = &repository.remote else {
-        return Ok(since);
-    };
-
-    // A read may fail only once, so this listing is compared with the one from which `own` was built.
-    for backup in remote.list(Some(own.id))?.iter().rev() {
-        let time = UnixTime(BackupName::parse(&backup.name).map_or(0, |name| name.unix_seconds));
-        match own.bases.iter().find(|base| base.meta.name == backup.name) {
-            Some(base) if base.meta.usable_from() <= since => break,
-            None if backup.may_be_valid() && time <= since => return Ok(time - IDLE_INTERVAL),
-            _ => {}
-        }
-    }
-    Ok(since)
 }
 
 /// The failed call, if a backup or the archive has failed because of a member.

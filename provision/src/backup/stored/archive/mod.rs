@@ -17,7 +17,7 @@ pub(crate) use chain::SegmentChain;
 pub(crate) use chain::tests::after as segment_after;
 pub(crate) use read_only::is_read_only;
 pub(crate) use segment::{EntryChecksum, Segment, SegmentChecksum};
-pub(crate) use storage::{ArchiveStore, local_path, open};
+pub(crate) use storage::{ArchiveStore, open};
 
 /// Once no change has arrived for this long, segments are written only once per this interval.
 pub(crate) const IDLE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(60);

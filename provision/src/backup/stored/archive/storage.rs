@@ -1,5 +1,6 @@
 //! Segment storage: the backup bucket if one is configured, otherwise the backup directory.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
@@ -16,6 +17,7 @@ use crate::backup::stored::error::BackupError;
 use crate::backup::stored::remote::open_store;
 use crate::backup::stored::store::{Object, Store, StoreError};
 use crate::config::{Backup, Remote, StoragePrefix};
+use crate::host::disk::measure::allocated_bytes;
 use crate::host::{
     Ownership, chown_like, file_error, parent_dir, read_secret, remove_if_present, replace_file, sync_parent,
 };
@@ -68,11 +70,6 @@ pub(crate) fn open<'s>(
     })
 }
 
-/// The directory of an incarnation's segments, if there is no bucket. `directory` is the backup directory.
-pub(crate) fn local_path(directory: &Path, id: StoragePrefix) -> PathBuf {
-    directory.join(DIRECTORY).join(id.to_string())
-}
-
 impl ArchiveStore<'_> {
     pub(crate) fn local(directory: &Path, cluster: &str) -> ArchiveStore<'static> {
         ArchiveStore {
@@ -105,6 +102,30 @@ impl ArchiveStore<'_> {
             ArchiveLocation::Bucket(bucket) => {
                 Ok(bucket.parse(&bucket.store.list_numbered(&bucket.prefix, INDEX_DIGITS)?))
             }
+        }
+    }
+
+    /// Like [`ArchiveStore::list`], with the bytes that each segment takes.
+    pub(crate) fn sizes(&self) -> Result<BTreeMap<Segment, u64>, BackupError> {
+        match &self.location {
+            ArchiveLocation::Directory(path) => {
+                let with_size = |segment: Segment| (segment, allocated_bytes(&path.join(segment.to_string())));
+                Ok(self.list()?.into_iter().map(with_size).collect())
+            }
+            ArchiveLocation::Bucket(bucket) => {
+                let objects = bucket.store.list_numbered(&bucket.prefix, INDEX_DIGITS)?;
+                let with_size =
+                    |object: &Object| Some((bucket.parse(std::slice::from_ref(object)).pop()?, object.size));
+                Ok(objects.iter().filter_map(with_size).collect())
+            }
+        }
+    }
+
+    /// Gives a segment the second name `path`, which takes no space. Returns false if its place does not allow that.
+    pub(crate) fn link(&self, segment: Segment, path: &Path) -> bool {
+        match &self.location {
+            ArchiveLocation::Directory(dir) => fs::hard_link(dir.join(segment.to_string()), path).is_ok(),
+            ArchiveLocation::Bucket(_) => false,
         }
     }
 

@@ -44,6 +44,33 @@ pub(crate) const DAMAGED: &str = "DAMAGED";
 /// Suffix of a backup that is being created or removed.
 pub(crate) const PART: &str = ".part";
 
+/// Why a backup was made outside the schedule. An empty file in the backup says so.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mark {
+    BeforeUpgrade,
+    /// The archiver has made it, in order to continue from it.
+    ArchiveBase,
+}
+
+impl Mark {
+    fn file_name(self) -> &'static str {
+        match self {
+            Mark::BeforeUpgrade => "BEFORE-UPGRADE",
+            Mark::ArchiveBase => "ARCHIVE-BASE",
+        }
+    }
+
+    pub(crate) fn of(backup: &Path) -> Option<Mark> {
+        let is_set = |mark: &Mark| state_file::may_exist(&backup.join(mark.file_name()));
+        [Mark::BeforeUpgrade, Mark::ArchiveBase].into_iter().find(is_set)
+    }
+
+    pub(crate) fn set(self, backup: &Path) -> Result<(), BackupError> {
+        let marker = backup.join(self.file_name());
+        Ok(replace_file(&marker, b"", Ownership::from_parent_dir(&marker, 0o600)?)?)
+    }
+}
+
 /// The backups in `dir`, the newest last.
 pub(crate) fn list(dir: &Path) -> Result<Vec<BackupInfo>, BackupError> {
     let mut names: Vec<BackupName> = file_names(dir)?
