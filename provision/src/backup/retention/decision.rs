@@ -119,6 +119,7 @@ fn rank(listing: &Listing, policy: &Policy<'_>) -> Ranked {
     }
 
     // 3. A backup that only the archive needs goes with its part. The other older backups follow the whole history.
+    let mut without_archive = Vec::new();
     let essential = schedule::reasons(&listing.backups, NO_RETENTION, policy);
     for (name, reason) in reasons.iter().map(|(name, reason)| (*name, *reason)) {
         let item = Item {
@@ -140,11 +141,14 @@ fn rank(listing: &Listing, policy: &Policy<'_>) -> Ranked {
             _ if is_essential || is_spared || last_need == Some(cuts.len() - 1) => ranked.fixed.push(item),
             Some(KeepReason::ArchiveBase) => match last_need {
                 Some(number) => ranked.history[number].push(item),
-                None => ranked.older.push(item),
+                None => without_archive.push(vec![item]),
             },
             Some(_) => ranked.older.push(item),
         }
     }
+
+    // An archiver that lags leaves backups that no segment continues. They must not outlast those of the schedule.
+    ranked.history.splice(..0, without_archive);
     ranked.history.retain(|step| !step.is_empty());
     ranked.growth = history::growth_since_newest(listing, &Vec::from_iter(&ranked.newest_parts));
     ranked

@@ -564,3 +564,17 @@ fn nothing_from_before_a_restore_gives_way_for_an_hour() {
     host.time += 3600;
     assert!(displaces(&host));
 }
+
+#[test]
+fn backups_of_the_archiver_give_way_before_those_of_the_schedule() {
+    let mut host = Host::new(2);
+    for mark in [None, Some(Mark::ArchiveBase), Some(Mark::ArchiveBase)] {
+        host.time += STEP;
+        host.store_backup(mark);
+    }
+    host.other_files = host.free() - (host.database * 9 / 4 + 32 * MIB);
+
+    host.prune(None, Scope::Archive);
+    let marks = Vec::from_iter(host.backups.values().map(|(_, mark)| *mark));
+    assert_eq!(marks, [None, Some(Mark::ArchiveBase)]);
+}
