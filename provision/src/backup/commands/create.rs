@@ -345,7 +345,7 @@ fn save(
         output.log(StepStatus::Warning, PHASE, text, json!({}));
     }
 
-    // The first backup of a store counts as a regular one, whoever has made it.
+    // The first backup of a store counts as a regular one, also if the archiver has made it.
     let is_other_backup =
         |other: &BackupMeta| other.name != meta.name && other.storage_prefix() == meta.storage_prefix();
     if occasion == Occasion::BeforeUpgrade {

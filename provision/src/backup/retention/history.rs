@@ -109,7 +109,7 @@ pub(super) fn parts(
                     .map(|(start, cut)| first_needed(chain, *start, *cut)),
             );
             for (position, segment) in chain.segments().iter().enumerate() {
-                // A segment that precedes a backup in the log is older than it, whatever a wrong clock has said.
+                // A segment that precedes a backup in the log is older than it, even if a wrong clock has dated it later.
                 let is_obsolete = |number: usize| {
                     let has_earlier_start = starts[number].is_some_and(|start| start.time() <= cuts[number]);
                     let is_old = segment.end() < cuts[number] || (segment.end() > store.horizon && has_earlier_start);

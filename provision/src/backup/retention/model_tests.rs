@@ -384,7 +384,7 @@ impl Host {
         }
     }
 
-    /// Whatever `status` offers has its backup, all its segments, and the space for its replay.
+    /// Each time that `status` offers has its backup, all its segments, and the space for its replay.
     fn check_offer(&mut self) {
         let store = self.store();
         let Some(span) = store.spans().pop() else { return };
@@ -406,7 +406,7 @@ impl Host {
         }
     }
 
-    /// Whatever the space allows, nothing stays for longer than the settings and a move explain.
+    /// Even with ample space, nothing stays for longer than the settings and a move explain.
     fn check_bounds(&self) {
         let future = self
             .backups
