@@ -313,10 +313,17 @@ fn archive_after_snapshot(is_rolled_back: bool) -> String {
     wait_for("the write", || members[2].get("lost"));
     host.backup("archive", &["--once"]).expect(0);
 
+    let term = |member: &Member| member.status().expect("a status").raft_term;
+    let term_of_lost_write = term(&members[2]);
     members[2].stop(Signal::SIGTERM);
     if is_rolled_back {
         members[1].stop(Signal::SIGKILL);
         roll_back(&mut members[..2]);
+
+        // Split votes may have given the third member a later term. It would then win an election instead of getting a snapshot.
+        while term(&members[0]) <= term_of_lost_write {
+            while_stopped(&mut members[..2], |_, _| {});
+        }
     }
     members[0].fill(100, 1);
     members[0].put("late", "x");
