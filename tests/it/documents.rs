@@ -541,7 +541,8 @@ fn block_in_a_list_item_is_found_without_the_indentation_of_its_fence() {
 fn every_code_block_has_a_known_language() {
     for page in pages() {
         for block in &page.blocks {
-            let known = ["sh", "console", "toml", "yaml", "ini", "text"].contains(&&block.language[..]);
+            let languages = ["sh", "console", "toml", "yaml", "ini", "text", "go", "js", "nginx"];
+            let known = languages.contains(&&block.language[..]);
             let location = format!("{}:{}", page.path.display(), block.line);
             assert!(known, "{location}: a block of {:?}", block.language);
         }

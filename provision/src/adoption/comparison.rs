@@ -63,7 +63,7 @@ pub(super) fn compare(spec: &Spec, endpoint: &MemberAddress) -> Result<Agreement
     let (mut revisions, mut obstacles) = (Vec::new(), Vec::new());
     for other in others {
         let (id, name) = (other.id, name_of(other.id));
-        match reach_member_through(address_of, other, MEMBER_TIMEOUT.into()) {
+        match reach_member_through(spec, address_of, other, MEMBER_TIMEOUT.into()) {
             Ok(reached) if reached.status.cluster_id == own.cluster_id => {
                 revisions.push((id, reached.status.revision.cast_unsigned()));
                 let client = reached.client;

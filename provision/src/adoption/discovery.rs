@@ -72,8 +72,8 @@ pub(super) fn discover(
         ));
     }
 
-    let urls = settings.local_client_urls().map_err(refused)?;
-    let mut login = login::log_in(&urls, &settings.logins().map_err(refused)?)?;
+    let (url, advertised) = settings.local_client().map_err(refused)?;
+    let mut login = login::log_in(&url, &advertised, &settings.logins().map_err(refused)?)?;
     let Derived { text, spec, changes } = settings
         .configuration(login.status.member_id, &login.members, login.status.size)
         .map_err(refused)?;

@@ -1,10 +1,9 @@
 //! Finds the certificate with which provision can manage an etcd, or explains why there is none.
 
-use std::path::Path;
-
 use crate::client::{MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember, TlsFiles};
 use crate::command::{CommandError, ErrorKind, Failure, Hint};
 use crate::config::HttpUrl;
+use crate::existing_etcd::SERVER_CA;
 use crate::paths;
 use crate::pki::LeafCertificate;
 
@@ -27,28 +26,28 @@ pub(super) struct Login {
     pub(super) members: Vec<PeerMember>,
 }
 
-/// Tries each of `logins`, which is empty without TLS, at each of `urls`.
-pub(super) fn log_in(urls: &[HttpUrl], logins: &[TlsFiles]) -> Result<Login, CommandError> {
+/// Tries each of `logins`, which is empty without TLS. etcd's certificate must be valid for `url` or an `advertised` one.
+pub(super) fn log_in(url: &HttpUrl, advertised: &[HttpUrl], logins: &[TlsFiles]) -> Result<Login, CommandError> {
     let mut attempts = Vec::new();
     let (mut needs_user, mut kind) = (false, ErrorKind::Failed);
-    for url in urls {
-        // Without TLS at this URL, all certificates have the same result.
-        let count = if url.is_https() { logins.len().max(1) } else { 1 };
-        for tls in (0..count).map(|index| logins.get(index)) {
-            let address = MemberAddress::at(url.clone(), tls.filter(|_| url.is_https()).cloned());
-            match attempt(&address, tls) {
-                Ok(login) => return Ok(login),
-                Err(error) => {
-                    kind = error.kind();
-                    let error = error.to_string();
-                    needs_user |= AUTH_ERRORS.iter().any(|words| error.contains(words));
-                    attempts.push(format!("  {}: {error}", describe(address.tls.as_ref())));
-                }
+
+    // Without TLS at this URL, all certificates have the same result.
+    let count = if url.is_https() { logins.len().max(1) } else { 1 };
+    for tls in (0..count).map(|index| logins.get(index)) {
+        let address = MemberAddress::at(url.clone(), tls.filter(|_| url.is_https()).cloned());
+        let address = address.advertising(advertised.to_vec());
+        match attempt(&address, tls) {
+            Ok(login) => return Ok(login),
+            Err(error) => {
+                kind = error.kind();
+                let error = error.to_string();
+                needs_user |= AUTH_ERRORS.iter().any(|words| error.contains(words));
+                attempts.push(format!("  {}: {error}", describe(address.tls.as_ref())));
             }
         }
     }
-    let ca_file = logins.first().filter(|_| urls.iter().any(HttpUrl::is_https));
-    let advice = advice(ca_file.map(|files| files.ca_file.as_path()), needs_user);
+
+    let advice = advice(url.is_https(), needs_user);
     let cause = format!(
         "provision cannot log in to this etcd. It has tried:\n{}",
         attempts.join("\n")
@@ -78,8 +77,7 @@ pub(super) fn describe(tls: Option<&TlsFiles>) -> String {
     format!("the certificate {}{}", certificate.display(), user.unwrap_or_default())
 }
 
-/// `ca_file` is absent if the client URL has no TLS.
-fn advice(ca_file: Option<&Path>, needs_user: bool) -> String {
+fn advice(has_tls: bool, needs_user: bool) -> String {
     let install = format!(
         "Install it as {0}/client.crt and {0}/client.key, and run this again",
         paths::PKI_DIR
@@ -87,16 +85,17 @@ fn advice(ca_file: Option<&Path>, needs_user: bool) -> String {
     let no_password =
         "Authentication is enabled, and provision logs in only with a client certificate, never with a password.";
     let by_hand = "Or replace etcd without provision: stop it, and start holdfast with the same flags.";
-    match (ca_file.map(Path::display), needs_user) {
-        (None, false) => "Check that etcd serves clients at that URL, and is not a learner".to_owned(),
-        (None, true) => format!(
+    match (has_tls, needs_user) {
+        (false, false) => "Check that etcd serves clients at that URL, and is not a learner".to_owned(),
+        (false, true) => format!(
             "{no_password} Put an https:// URL first in etcd's --listen-client-urls, with --cert-file, --key-file, --trusted-ca-file and --client-cert-auth; its http:// URLs can stay. Then issue a certificate with the common name root. {install}. {by_hand}\nIn both cases, {JSON_CLIENT_WARNING}"
         ),
-        (Some(ca_file), true) => format!(
-            "{no_password} etcd needs --client-cert-auth, and the certificate's common name must be a user with the role root. Grant that role to one of these users, or issue a certificate for root from a CA in {ca_file}. {install}. {by_hand}"
+        (true, true) => format!(
+            "{no_password} etcd needs --client-cert-auth, and the certificate's common name must be a user with the role root. Grant that role to one of these users, or issue a certificate for root from a CA in etcd's --trusted-ca-file. {install}. {by_hand}"
         ),
-        (Some(ca_file), false) => format!(
-            "provision needs a certificate for client authentication (clientAuth) from a CA in {ca_file}. {install}. That file must also verify etcd's --cert-file, which must be valid for the address above"
+        (true, false) => format!(
+            "provision needs a certificate for client authentication (clientAuth) from a CA in etcd's --trusted-ca-file. {install}. etcd's --cert-file must be valid for the address above, or for one that it advertises. If its CA is unknown, put that into {}/{SERVER_CA}, which only provision reads",
+            paths::PKI_DIR
         ),
     }
 }
@@ -116,18 +115,18 @@ mod tests {
         prerequisites::require!(EtcdVersion::reference());
         let fixture = PRODUCTION.single_member("logins do not depend on the other members");
         let etcd = block_on(fixture.start(Product::reference()));
-        let urls: [HttpUrl; 1] = [etcd.url().parse().expect("a URL")];
+        let url: HttpUrl = etcd.url().parse().expect("a URL");
         let dir = pki::directory();
         let files = |name: &str| TlsFiles {
             ca_file: dir.join("ca.crt"),
             pair: Some((dir.join(format!("{name}.crt")), dir.join(format!("{name}.key")))),
         };
 
-        let mut login = log_in(&urls, &[files("peer"), files("client")]).expect("root's certificate");
+        let mut login = log_in(&url, &[], &[files("peer"), files("client")]).expect("root's certificate");
         assert_eq!(login.tls, Some(files("client")));
         assert_eq!(login.client.has_authentication(), Some(true));
 
-        let error = log_in(&urls, &[files("peer")]).err().expect("no user").to_string();
+        let error = log_in(&url, &[], &[files("peer")]).err().expect("no user").to_string();
         for words in [
             "peer.crt (user ",
             "Authentication is enabled",

@@ -2,13 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
+use provision_base::text::list_words;
+
 use crate::client::for_each_concurrently;
 use crate::clock;
 use crate::command::CommandError;
-use crate::config::{ClientEntry, LeafRole, Tls};
+use crate::config::{CA_VALIDITY, ClientEntry, LeafRole, Tls};
 use crate::desired::DirKind;
 use crate::pki::{
-    ApplicationDir, ApplicationSettings, CertificateSpec, PkiError, RevokedUsers, SIGNER_PORT, TrustedCas, due_at,
+    ApplicationDir, ApplicationSettings, CertificateSpec, LeafCertificate, PkiError, RevokedUsers, SIGNER_PORT,
+    TrustedCas, due_at,
 };
 
 pub(crate) struct ApplicationFiles<'a> {
@@ -32,6 +35,7 @@ impl ApplicationFiles<'_> {
             kubernetes: client.kubernetes,
             endpoints: self.endpoints.clone(),
             signer_port: SIGNER_PORT,
+            last_signer: None,
             renew_at: self.tls.renew_at,
         };
         ApplicationDir::new(&self.parent.join(&client.name), settings)
@@ -41,16 +45,39 @@ impl ApplicationFiles<'_> {
         let (Ok(leaf), Ok(trust)) = (dir.leaf(), TrustedCas::read(&self.bundle)) else {
             return true;
         };
-        let now = clock::unix_seconds();
-        let validity = client.validity(self.tls);
-        let has_validity = leaf.has_validity(validity) || (self.is_clock_in_doubt && leaf.exceeds_validity(validity));
+        if !self.is_accepted(client, &leaf) {
+            return true;
+        }
+
+        let (now, validity) = (clock::unix_seconds(), client.validity(self.tls));
+        if validity == CA_VALIDITY {
+            return !leaf.ends_with_ca(&trust);
+        }
+        let has_validity = leaf.has_validity(validity)
+            || (self.is_clock_in_doubt && leaf.exceeds_validity(validity) && !leaf.ends_with_ca(&trust));
         due_at(&leaf, Some(validity), self.tls.renew_at) <= now.cast_signed()
-            || leaf.common_name != self.revoked.user_of(&client.name)
             || leaf.clamp_to_validity(now) != now
             || !has_validity
-            || leaf
-                .verify(LeafRole::Client, &trust.only(&self.ca), leaf.clamp_to_validity(now))
-                .is_err()
+    }
+
+    /// Whether the certificate has the client's present user, and is from the CA that signs.
+    fn is_accepted(&self, client: &ClientEntry, leaf: &LeafCertificate) -> bool {
+        let time = leaf.clamp_to_validity(clock::unix_seconds());
+        let verify = |trust: TrustedCas| leaf.verify(LeafRole::Client, &trust.only(&self.ca), time);
+        leaf.common_name == self.revoked.user_of(&client.name)
+            && TrustedCas::read(&self.bundle).and_then(verify).is_ok()
+    }
+
+    /// The applications whose copies of the present directories have other endpoints, another CA or another user.
+    pub(crate) fn outdated(&self) -> Vec<String> {
+        let is_outdated = |client: &&ClientEntry| {
+            ApplicationDir::open(&self.parent.join(&client.name)).is_ok_and(|dir| {
+                dir.settings.endpoints != self.endpoints
+                    || dir.leaf().is_ok_and(|leaf| !self.is_accepted(client, &leaf))
+            })
+        };
+        let outdated = self.clients.iter().filter(is_outdated);
+        outdated.map(|client| client.name.clone()).collect()
     }
 
     /// The directories of applications that are no longer listed.
@@ -105,9 +132,12 @@ impl ApplicationFiles<'_> {
             let Some(position) = *position else { return Ok(None) };
             let (certificate, key) = &pairs[position];
             dir.write_pair(certificate, key)?;
-            let validity = requests[position].validity;
+            let validity = match requests[position].validity {
+                CA_VALIDITY => "that lasts as long as the CA".to_owned(),
+                validity => format!("for {validity}"),
+            };
             Ok(Some(format!(
-                "issued a certificate for {validity} into {}",
+                "issued a certificate {validity} into {}",
                 dir.path().display()
             )))
         };
@@ -122,6 +152,17 @@ impl ApplicationFiles<'_> {
         }
         Ok(pairs.len())
     }
+}
+
+/// Names the applications that need the new content of their directories below `parent`.
+pub(crate) fn copy_advice(outdated: &[String], parent: &Path) -> Option<String> {
+    (!outdated.is_empty()).then(|| {
+        format!(
+            "The files of {} have other endpoints or credentials now. Copy them again from {}, and restart the applications.",
+            list_words(outdated),
+            parent.display()
+        )
+    })
 }
 
 /// Adds the revocations that the certificates below `parent` imply. They are the last record when all hosts are lost. A
@@ -175,8 +216,46 @@ mod tests {
     }
 
     #[test]
+    fn files_change_only_with_the_validity_the_endpoints_or_the_ca() {
+        let now = clock::unix_seconds();
+        let parent = tempfile::tempdir().expect("temporary directory");
+        let update = |settings: &str, endpoint: &str, authority: &CertificateAuthority| {
+            let text = format!("clients = [{{ name = 'web', write = ['/web/'] }}]\n{settings}");
+            let spec = config::parse(&text, None).expect("valid");
+            let files = ApplicationFiles {
+                parent: parent.path().to_owned(),
+                clients: &spec.clients,
+                revoked: &RevokedUsers::default(),
+                tls: &spec.tls,
+                endpoints: vec![endpoint.to_owned()],
+                bundle: authority.pem().to_owned(),
+                ca: authority.fingerprint(),
+                is_clock_in_doubt: false,
+            };
+            let is_outdated = files.outdated() == ["web"];
+            let issue = |request| Ok(authority.issue(&request, now)?);
+            let issued = files.update(|requests| requests.into_iter().map(issue).collect(), |_| {});
+            let leaf = files
+                .dir(&spec.clients[0])
+                .and_then(|dir| dir.leaf())
+                .expect("a certificate");
+            (issued.expect("updated"), is_outdated, leaf.days_left(now))
+        };
+
+        // A CA in its last month must not cause a new certificate in each run.
+        let [old, new] = [3630, 0].map(|age| CertificateAuthority::generate("test", now - age * 86_400).expect("a CA"));
+        assert_eq!(update("", "a", &old), (1, false, 20));
+        assert_eq!(update("", "a", &old), (0, false, 20));
+        assert_eq!(update("", "b", &old), (0, true, 20));
+        assert_eq!(update("", "b", &new), (1, true, 3650));
+        assert_eq!(update("tls.validity = '90d'", "b", &new), (1, false, 90));
+        assert_eq!(update("", "b", &new), (1, false, 3650));
+    }
+
+    #[test]
     fn files_converge_while_the_clock_is_in_doubt() {
-        let spec = config::parse("clients = [{ name = 'web', write = ['/web/'] }]", None).expect("valid");
+        let text = "clients = [{ name = 'web', write = ['/web/'], validity = '90d' }]";
+        let spec = config::parse(text, None).expect("valid");
         let now = clock::unix_seconds();
         let authority = CertificateAuthority::generate("test", now).expect("a CA");
         for days in [-3000, -1, 1, 3000] {

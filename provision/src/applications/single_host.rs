@@ -8,7 +8,7 @@ use std::path::Path;
 use provision_base::text::list_words;
 use serde_json::json;
 
-use super::files::ApplicationFiles;
+use super::files::{ApplicationFiles, copy_advice};
 use super::{WantedClients, compare_access, read_access, recorded_on_host, users};
 use crate::client::access::AccessState;
 use crate::clock;
@@ -92,7 +92,7 @@ pub(crate) fn compare(running: &Spec, spec: &Spec) -> Result<Difference, Command
 }
 
 /// Like [`compare`], without asking the member. The host's copy of a certificate is not reported for its age, because
-/// each application renews its own copy.
+/// the timer renews it.
 pub(crate) fn compare_settings(running: &Spec, spec: &Spec) -> Difference {
     let users = |spec: &Spec| Vec::from_iter(spec.clients.iter().map(ClientEntry::user));
     let now = clock::unix_seconds().cast_signed();
@@ -162,7 +162,12 @@ pub(crate) fn execute(spec: &Spec, consents: Option<&[Consent]>, output: &Output
             .map(|request| Ok(authority.issue(request, reading)?))
             .collect()
     };
-    files(spec, &wanted)?.update(issue, |line| output.log(StepStatus::Changed, PHASE, line, json!({})))?;
+    let files = files(spec, &wanted)?;
+    let outdated = files.outdated();
+    files.update(issue, |line| output.log(StepStatus::Changed, PHASE, line, json!({})))?;
+    if let Some(advice) = copy_advice(&outdated, &files.parent) {
+        output.line(&advice);
+    }
     Ok(())
 }
 
@@ -175,7 +180,7 @@ pub(crate) fn advice(spec: &Spec) -> Option<String> {
         .collect();
     (spec.tls.mode == TlsMode::ClusterCa && !dirs.is_empty()).then(|| {
         format!(
-            "Applications have their files in {}. Copy each directory to its host once, and run there: provision pki renew-client DIR --install",
+            "Applications have their files in {}. To connect one, copy its directory to its host.",
             list_words(&dirs)
         )
     })

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use provision_base::subprocess::Subprocess;
 
-use crate::config::{Cluster, HttpUrl, Spec, TlsMode};
+use crate::config::{CA_VALIDITY, Cluster, HttpUrl, Spec, TlsMode};
 use crate::host::network::admission::{Filter, Filters};
 use crate::pki::{CertDir, SIGNER_PORT};
 
@@ -123,10 +123,13 @@ fn ports(spec: &Spec) -> BTreeSet<u16> {
         .map(HttpUrl::port)
         .collect();
 
+    let has_renewing_client = spec
+        .clients
+        .iter()
+        .any(|client| client.validity(&spec.tls) < CA_VALIDITY);
     // Any host without certificates may become the one with the CA.
     let may_sign = CertDir::for_host(&spec.tls).has_authority() || !spec.tls.ca_file().as_path().exists();
-    if spec.tls.mode == TlsMode::ClusterCa && (spec.cluster != Cluster::Single || !spec.clients.is_empty()) && may_sign
-    {
+    if spec.tls.mode == TlsMode::ClusterCa && (spec.cluster != Cluster::Single || has_renewing_client) && may_sign {
         ports.insert(SIGNER_PORT);
     }
     ports

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use certificates::{CertVerifier, FileError, TrustStore};
+use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ServerConfig};
 
 use crate::config::{HttpUrl, LeafRole, Spec};
@@ -16,6 +17,8 @@ pub(crate) struct MemberAddress {
     pub(crate) tls: Option<TlsFiles>,
     /// Where `/health`, `/version` and `/metrics` are served, if `url` serves only gRPC.
     pub(crate) http: Option<Box<MemberAddress>>,
+    /// The member's URLs for clients, if `url` is none of them. Its certificate may have only their names.
+    pub(crate) advertised: Vec<HttpUrl>,
 }
 
 /// The PEM files that a client of a member needs.
@@ -65,7 +68,7 @@ impl MemberAddress {
             // A required certificate is loaded even if it is missing, so that the error names it.
             let is_used = spec.tls.roles().contains(&LeafRole::Client) || certificate.exists();
             TlsFiles {
-                ca_file: spec.tls.ca_file().as_path().to_owned(),
+                ca_file: spec.tls.authorities(LeafRole::Server).as_path().to_owned(),
                 pair: is_used.then_some((certificate, key)),
             }
         });
@@ -74,6 +77,12 @@ impl MemberAddress {
 
     /// Like [`MemberAddress::new`], with other certificate files than those of `spec`.
     pub(crate) fn with_files(spec: &Spec, url: HttpUrl, tls: Option<&TlsFiles>) -> MemberAddress {
+        // The URL that this host's member advertises may be that of a balancer, or be unreachable behind NAT.
+        let own = spec.listen.client[0].for_local_connect();
+        if url == spec.local_client() && url != own && url.is_https() == own.is_https() {
+            return MemberAddress::with_files(spec, own, tls).advertising(vec![url]);
+        }
+
         let at = |url: HttpUrl| {
             let tls = tls.filter(|_| url.is_https()).cloned();
             MemberAddress::at(url, tls)
@@ -84,7 +93,20 @@ impl MemberAddress {
 
     /// An address that serves everything at `url`.
     pub(crate) fn at(url: HttpUrl, tls: Option<TlsFiles>) -> MemberAddress {
-        MemberAddress { url, tls, http: None }
+        MemberAddress {
+            url,
+            tls,
+            http: None,
+            advertised: Vec::new(),
+        }
+    }
+
+    pub(crate) fn advertising(self, advertised: Vec<HttpUrl>) -> MemberAddress {
+        MemberAddress {
+            http: self.http.map(|http| Box::new(http.advertising(advertised.clone()))),
+            advertised,
+            ..self
+        }
     }
 
     /// The address for HTTP requests.
@@ -100,7 +122,10 @@ impl MemberAddress {
         match (&self.tls, self.url.is_https()) {
             (_, false) => Ok(None),
             (None, true) => Err(TlsError::Off(self.url.to_string())),
-            (Some(files), true) => files.client_config().map(Some),
+            (Some(files), true) => {
+                let names = self.advertised.iter().flat_map(|url| url.host().bare().try_into());
+                files.client_config_with_aliases(names.collect()).map(Some)
+            }
         }
     }
 }
@@ -117,12 +142,16 @@ impl TlsFiles {
     /// # Errors
     /// When a file is invalid. The error names the file and the reason.
     pub(crate) fn client_config(&self) -> Result<Arc<ClientConfig>, TlsError> {
-        let authorities = TrustStore::from_file(&self.ca_file)?;
+        self.client_config_with_aliases(Vec::new())
+    }
+
+    fn client_config_with_aliases(&self, aliases: Vec<ServerName<'static>>) -> Result<Arc<ClientConfig>, TlsError> {
+        let verifier = CertVerifier::new(TrustStore::from_file(&self.ca_file)?).with_aliases(aliases);
         let identity = self
             .pair
             .as_ref()
             .map(|(certificate, key)| (certificate.as_path(), key.as_path()));
-        Ok(certificates::client_config(authorities, identity)?)
+        Ok(certificates::client_config(verifier, identity)?)
     }
 
     /// The TLS configuration for a server that requires client certificates from the trusted CAs.

@@ -97,12 +97,11 @@ pub(crate) fn contact(
             ProbeResult::Member { members, .. } => members
                 .iter()
                 .filter(|member| !member.is_learner && !member.peer_urls.contains(&own_peer))
-                .flat_map(super::client_urls)
+                .flat_map(|member| super::member_addresses(spec, member))
                 .collect(),
-            _ => vec![peer.clone()],
+            _ => vec![MemberAddress::new(spec, peer.clone())],
         };
-        for url in clients {
-            let via = MemberAddress::new(spec, url);
+        for via in clients {
             match inspect_cluster(spec, &via) {
                 Ok(view) => return Ok(ClusterContact { via, view }),
                 Err(error) => failures.push(error.to_string()),

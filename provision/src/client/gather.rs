@@ -1,5 +1,6 @@
 //! Connects to members, and gathers the linearizable view of a cluster that a command needs before it changes one.
 
+use std::collections::BTreeMap;
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use super::net::{NoResponse, Reason, Timeouts};
 use super::view::{ClusterView, MemberView};
 use super::{MemberAddress, MemberClient, MemberError, MemberMetrics, MemberStatus, PeerMember, parallel_map};
 use crate::clock;
-use crate::config::{ClusterId, HttpUrl, MemberId, Spec};
+use crate::config::{AdvertisedUrl, ClusterId, HttpUrl, MemberId, Spec};
 
 /// The usual timeout for the connection to a member, and for each call.
 pub(crate) const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -80,40 +81,43 @@ impl From<ReachError> for NoResponse {
     }
 }
 
-/// Connects to a member at the first of its client URLs that responds. This host may reach only some of them.
+/// Connects to a member at the first of its [`member_addresses`] that responds. This host may reach only some of them.
 pub(crate) fn reach_member(
     spec: &Spec,
     member: &PeerMember,
     timeouts: impl Into<Timeouts>,
 ) -> Result<ReachedMember, ReachError> {
-    reach_member_through(|url| MemberAddress::new(spec, url), member, timeouts.into())
+    reach_member_through(spec, |url| MemberAddress::new(spec, url), member, timeouts.into())
 }
 
 /// Like [`reach_member`], with the certificates that `address_of` chooses.
 pub(crate) fn reach_member_through(
+    spec: &Spec,
     address_of: impl Fn(HttpUrl) -> MemberAddress,
     member: &PeerMember,
     timeouts: Timeouts,
 ) -> Result<ReachedMember, ReachError> {
     let (sender, results) = mpsc::channel();
-    let mut errors = Vec::new();
-    for url in client_urls(member) {
-        let (address, id, sender) = (address_of(url), member.id, sender.clone());
+    let mut errors = BTreeMap::new();
+    for (position, address) in addresses(spec, address_of, member).into_iter().enumerate() {
+        let (id, sender) = (member.id, sender.clone());
         // An attempt that is no longer needed ends with its timeout.
-        thread::spawn(move || drop(sender.send(reach_at(address, id, timeouts))));
+        thread::spawn(move || drop(sender.send((position, reach_at(address, id, timeouts)))));
         match results.recv_timeout(NEXT_URL_DELAY) {
-            Ok(Ok(reached)) => return Ok(reached),
-            Ok(Err(error)) => errors.push(error),
+            Ok((_, Ok(reached))) => return Ok(reached),
+            Ok((position, Err(error))) => errors.extend([(position, error)]),
             Err(_) => {}
         }
     }
     drop(sender);
-    for result in results {
+    for (position, result) in results {
         match result {
             Ok(reached) => return Ok(reached),
-            Err(error) => errors.push(error),
+            Err(error) => errors.extend([(position, error)]),
         }
     }
+
+    let mut errors = Vec::from_iter(errors.into_values());
     Err(match errors.len() {
         0 if member.client_urls.is_empty() => ReachError::NotStarted,
         0 => ReachError::InvalidUrls,
@@ -130,19 +134,53 @@ pub(crate) fn advertised_client_urls(spec: &Spec) -> Option<String> {
     Some(own.client_urls.join(", "))
 }
 
-/// The URLs at which a member may respond. Many etcd members advertise `0.0.0.0` or `localhost`, which mean nothing on
-/// another host, so the host of the peer URL is tried for them.
-pub(crate) fn client_urls(member: &PeerMember) -> Vec<HttpUrl> {
-    let peer: Option<HttpUrl> = member.peer_urls.first().and_then(|url| url.parse().ok());
-    let mut urls: Vec<HttpUrl> = member.client_urls.iter().filter_map(|url| url.parse().ok()).collect();
+/// Where a member may respond, the best address first.
+pub(crate) fn member_addresses(spec: &Spec, member: &PeerMember) -> Vec<MemberAddress> {
+    addresses(spec, |url| MemberAddress::new(spec, url), member)
+}
+
+/// The host of the peer URL is the member's own. What it advertises to clients may be a balancer, an address behind NAT,
+/// or `localhost`, so those URLs are the last resort, as for a member with a separate network for its clients.
+fn addresses(spec: &Spec, address_of: impl Fn(HttpUrl) -> MemberAddress, member: &PeerMember) -> Vec<MemberAddress> {
     let is_local = |url: &HttpUrl| url.is_wildcard() || url.is_loopback();
-    if let Some(peer) = peer.filter(|peer| !is_local(peer))
-        && urls.iter().all(is_local)
-    {
-        let on_peer_host = |url: &HttpUrl| peer.with_port(url.port()).with_tls(url.is_https());
-        urls = urls.iter().map(on_peer_host).chain(urls.iter().cloned()).collect();
+    let mut advertised: Vec<HttpUrl> = member.client_urls.iter().filter_map(|url| url.parse().ok()).collect();
+    let peer: Option<HttpUrl> = member.peer_urls.first().and_then(|url| url.parse().ok());
+    let Some(peer) = peer.filter(|peer| !is_local(peer)) else {
+        return advertised.into_iter().map(address_of).collect();
+    };
+
+    let mut own = Vec::new();
+    advertised.sort_by_key(|url| url.host() != peer.host());
+    if advertised.first().is_some_and(|url| url.host() != peer.host()) {
+        for url in &advertised {
+            // NAT may translate the port. Members usually listen on the same one as this host.
+            let listener = spec.listen.client.iter().find(|own| own.is_https() == url.is_https());
+            let translated = listener.filter(|_| !is_local(url)).map(HttpUrl::port);
+            for port in translated.into_iter().chain([url.port()]) {
+                let url = peer.with_port(port).with_tls(url.is_https());
+                if !own.contains(&url) {
+                    own.push(url);
+                }
+            }
+        }
     }
-    urls
+    let own = Vec::from_iter(
+        own.into_iter()
+            .map(|url| address_of(url).advertising(advertised.clone())),
+    );
+
+    // A URL that this host advertises too is shared, so each connection to it may reach another member.
+    let is_shared = |url: &HttpUrl| {
+        let is_foreign = url.host() != peer.host() && !is_local(url);
+        is_foreign
+            && spec
+                .listen
+                .advertise_client
+                .contains(&AdvertisedUrl::Fixed(url.clone()))
+    };
+    let is_own_member = spec.listen.advertise_peer.contains(&AdvertisedUrl::Fixed(peer.clone()));
+    let others = advertised.into_iter().filter(|url| is_own_member || !is_shared(url));
+    own.into_iter().chain(others.map(&address_of)).collect()
 }
 
 fn reach_at(address: MemberAddress, id: MemberId, timeouts: Timeouts) -> Result<ReachedMember, ReachError> {
@@ -222,19 +260,36 @@ mod tests {
     const NEVER: Duration = Duration::from_secs(24 * 3600);
 
     #[test]
-    fn host_of_the_peer_url_stands_in_for_a_local_client_url() {
-        let first = |client: &str, peer: &str| {
+    fn member_is_tried_first_at_the_host_of_its_peer_url() {
+        let text = "listen.client = ['https://0.0.0.0:9']\nlisten.advertise_client = ['https://balancer:1']";
+        let spec = crate::config::parse(text, None).expect("valid");
+        let tried = |clients: &str, peer: &str| {
             let member = PeerMember {
-                client_urls: vec![client.to_owned()],
+                client_urls: clients.split(' ').map(str::to_owned).collect(),
                 peer_urls: vec![peer.to_owned()],
                 ..PeerMember::default()
             };
-            client_urls(&member)[0].to_string()
+            Vec::from_iter(member_addresses(&spec, &member).iter().map(ToString::to_string)).join(" ")
         };
-        assert_eq!(first("https://0.0.0.0:1", "http://a:2"), "https://a:1");
-        assert_eq!(first("http://localhost:1", "http://a:2"), "http://a:1");
-        assert_eq!(first("http://b:1", "http://a:2"), "http://b:1");
-        assert_eq!(first("http://127.0.0.2:1", "http://localhost:2"), "http://127.0.0.2:1");
+        assert_eq!(tried("https://a:1", "http://a:2"), "https://a:1");
+        assert_eq!(
+            tried("https://b:1 https://a:1", "http://a:2"),
+            "https://a:1 https://b:1"
+        );
+        assert_eq!(
+            tried("https://0.0.0.0:1", "http://a:2"),
+            "https://a:1 https://0.0.0.0:1"
+        );
+        assert_eq!(
+            tried("http://localhost:1", "http://a:2"),
+            "http://a:1 http://localhost:1"
+        );
+        assert_eq!(
+            tried("https://nat:1", "http://a:2"),
+            "https://a:9 https://a:1 https://nat:1"
+        );
+        assert_eq!(tried("https://balancer:1", "http://a:2"), "https://a:9 https://a:1");
+        assert_eq!(tried("http://127.0.0.2:1", "http://localhost:2"), "http://127.0.0.2:1");
     }
 
     #[test]

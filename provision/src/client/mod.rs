@@ -28,8 +28,8 @@ mod write_refusal;
 pub(crate) use address::{MemberAddress, TlsError, TlsFiles};
 pub(crate) use dns::listed_by_dns;
 pub(crate) use gather::{
-    MEMBER_TIMEOUT, ReachError, ReachedMember, advertised_client_urls, client_urls, inspect_cluster,
-    inspect_cluster_without, reach_member, reach_member_through,
+    MEMBER_TIMEOUT, ReachError, ReachedMember, advertised_client_urls, inspect_cluster, inspect_cluster_without,
+    member_addresses, reach_member, reach_member_through,
 };
 pub(crate) use grpc::{
     Alarm, KeyHash, LogPosition, MemberClient, MemberError, MemberStatus, READ_TIMEOUT, access, socket, usage,

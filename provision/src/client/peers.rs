@@ -86,7 +86,7 @@ pub(crate) enum ProbeResult {
 /// The peer URL of another member, with the certificates that members use among each other.
 pub(crate) fn peer_address(spec: &Spec, url: HttpUrl) -> MemberAddress {
     let tls = (spec.tls.is_on() && url.is_https()).then(|| TlsFiles {
-        ca_file: spec.tls.peer_authorities().as_path().to_owned(),
+        ca_file: spec.tls.authorities(LeafRole::Peer).as_path().to_owned(),
         pair: Some((
             spec.tls.certificate(LeafRole::Peer).as_path().to_owned(),
             spec.tls.key(LeafRole::Peer).as_path().to_owned(),

@@ -260,10 +260,7 @@ impl HostEntry {
 
 fn first_url(urls: &[AdvertisedUrl]) -> Option<HttpUrl> {
     urls.iter()
-        .filter_map(|url| match url {
-            AdvertisedUrl::Fixed(url) => Some(url),
-            AdvertisedUrl::HostName { .. } => None,
-        })
+        .filter_map(AdvertisedUrl::fixed)
         .min_by_key(|url| url.is_loopback())
         .cloned()
 }
@@ -296,7 +293,10 @@ impl RawHost {
 impl ClusterFile {
     /// The client URLs of all hosts.
     pub(crate) fn endpoints(&self) -> Vec<String> {
-        self.hosts.iter().map(|it| it.client_url().to_string()).collect()
+        let mut endpoints = Vec::from_iter(self.hosts.iter().map(|it| it.client_url().to_string()));
+        // All hosts may advertise one balancer.
+        endpoints.dedup();
+        endpoints
     }
 
     /// The file in which an operator changes `key`: the one that sets it, or else the cluster's own.

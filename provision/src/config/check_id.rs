@@ -305,10 +305,10 @@ checks! {
     TlsChain {
         name: "tls.chain",
         question: "Are the certificates signed by a trusted CA?",
-        why: "Members and clients trust only the CAs in ca.crt, and a member uses its certificate both as a client and as a server.",
-        measured: "Each certificate is verified as its peers do it: the certificate chain in its file must end at a CA in ca.crt, and the key usages must fit its role.",
+        why: "Members and provision trust only the configured CAs, and a member uses its certificate both as a client and as a server.",
+        measured: "Each certificate is verified as its peers do it: the certificate chain in its file must end at a CA in ca.crt, or in the file of tls.server_ca or tls.peer_ca, and the key usages must fit its role.",
         threshold: "ok: verified. Fails otherwise. Only warns if provision pki renew corrects it.",
-        fix: "Append the intermediate certificates to the certificate file, or add the CA to ca.crt. A member's certificate needs both serverAuth and clientAuth.",
+        fix: "Append the intermediate certificates to the certificate file, or name the file of its CA in tls.server_ca or tls.peer_ca. Each CA in ca.crt can issue certificates for clients. A member's certificate needs both serverAuth and clientAuth.",
         source: "RFC 5280; etcd's transport security guide (etcd.io/docs, op-guide/security)",
     }
     TlsExpiry {

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use super::load::Validator;
 use super::space::is_budget_prefix;
 use super::spanned::Spanned;
-use super::{ByteSize, Cluster, HttpUrl, RawSpec, Spec, TimeSpan, Tls, VALIDITY_MAX, is_certificate_name};
+use super::{ByteSize, Cluster, HttpUrl, RawSpec, Spec, TimeSpan, Tls, VALIDITY_MAX};
 
 pub(crate) const NEEDS_TLS: &str = "[[clients]] needs TLS for clients, with tls.client_auth and tls.names_users, and without tls.require_users = false";
 /// The common names of the hosts' own certificates.
@@ -35,7 +35,7 @@ pub(crate) struct ClientEntry {
     /// Whether it is an API server of Kubernetes, which gets all permissions.
     #[serde(default)]
     pub(crate) kubernetes: bool,
-    /// How long its certificate is valid; at least a day. By default as long as the members' certificates.
+    /// How long its certificate is valid; at least a day. By default `tls.validity` if that is set, and otherwise as long as the CA.
     validity: Option<TimeSpan>,
     /// A size limit for each prefix that it may write.
     budget: Option<ByteSize>,
@@ -45,8 +45,10 @@ impl ClientEntry {
     fn problem(&self) -> Option<String> {
         let name = &self.name;
         let has_prefixes = !self.read.is_empty() || !self.write.is_empty();
-        let why = if !is_certificate_name(name) || name.contains(['*', ':']) || name.len() > NAME_BYTES_MAX {
-            format!("a name has up to {NAME_BYTES_MAX} letters, digits, hyphens and dots")
+        let why = if !is_application_name(name) {
+            format!(
+                "a name begins with a letter or digit, and has up to {NAME_BYTES_MAX} letters, digits and any of - . _ @"
+            )
         } else if RESERVED_NAMES.contains(&name.as_str()) {
             "the hosts' own certificates have this name".to_owned()
         } else if self.kubernetes && has_prefixes {
@@ -89,8 +91,17 @@ impl ClientEntry {
     }
 
     pub(crate) fn validity(&self, tls: &Tls) -> TimeSpan {
-        self.validity.unwrap_or(tls.validity.max(VALIDITY_MIN))
+        self.validity.unwrap_or(tls.application_validity.max(VALIDITY_MIN))
     }
+}
+
+/// Such a name is safe as a common name, a user and a directory.
+pub(crate) fn is_application_name(name: &str) -> bool {
+    name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.len() <= NAME_BYTES_MAX
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-._@".contains(&byte))
 }
 
 /// Passes each budget to `add_budget`, which returns whether it is the first for its prefix.
@@ -178,6 +189,28 @@ mod tests {
                 text,
             }]);
             assert_eq!(parse(&applied, None), Ok(spec));
+        }
+    }
+
+    #[test]
+    fn application_lasts_as_long_as_the_ca_unless_a_validity_is_set() {
+        let days = |top: &str, own: &str| {
+            let spec = parse(&format!("{top}{WEB}{own}"), None).expect("valid");
+            [spec.clients[0].validity(&spec.tls), spec.tls.validity].map(|span| span.as_duration().as_secs() / 86_400)
+        };
+        assert_eq!(days("", ""), [3650, 90]);
+        assert_eq!(days("tls.validity = '90d'", ""), [90, 90]);
+        assert_eq!(days("tls.validity = '2h'", ""), [1, 0]);
+        assert_eq!(days("tls.validity = '30d'", "validity = '7d'"), [7, 30]);
+    }
+
+    #[test]
+    fn name_may_be_one_that_another_ca_has_chosen() {
+        for name in ["patroni_usr", "app@corp.example", "10.0.0.1", "kube-apiserver"] {
+            assert!(is_application_name(name), "{name}");
+        }
+        for name in ["", "..", ".git", "-f", "a/b", "web+2", "a b", "*.a", &"a".repeat(65)] {
+            assert!(!is_application_name(name), "{name}");
         }
     }
 

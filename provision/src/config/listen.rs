@@ -31,6 +31,15 @@ pub(crate) enum AdvertisedUrl {
     Fixed(HttpUrl),
 }
 
+impl AdvertisedUrl {
+    pub(crate) fn fixed(&self) -> Option<&HttpUrl> {
+        match self {
+            AdvertisedUrl::HostName { .. } => None,
+            AdvertisedUrl::Fixed(url) => Some(url),
+        }
+    }
+}
+
 pub(super) fn check_listen(raw: &RawListen, secure: bool, validator: &mut Validator<'_>) -> Listen {
     let mut listen = |key, given: Option<&Spanned<Vec<HttpUrl>>>, port, secure| {
         let default = HttpUrl::on_loopback(port).with_tls(secure);

@@ -47,7 +47,7 @@ pub(crate) use applied::{APPLIED_HEADER, applied_settings, defaults_up_to_0_5_0}
 pub(crate) use backup::{Backup, Retention};
 pub(crate) use calendar::{Calendar, SCHEDULED_LOCK_WAIT, UNIT_GRACE};
 pub(crate) use check_id::{CheckId, Checks};
-pub(crate) use clients::ClientEntry;
+pub(crate) use clients::{ClientEntry, is_application_name};
 pub(crate) use cluster::{Cluster, ListedMember, MEMBERS_MAX, StartMode, quorum, size_warning};
 pub(crate) use cluster_id::{cluster_id_from_flags, initial_cluster_id};
 pub(crate) use cluster_record::{ClusterRecord, RecordedMember, Stage};
@@ -81,8 +81,8 @@ pub(crate) use storage::{Compaction, QUOTA_DEFAULT, QUOTA_MIN, RETENTION_DEFAULT
 pub(crate) use time_span::TimeSpan;
 pub(crate) use timing::{FAST_ELECTION, FAST_HEARTBEAT};
 pub(crate) use tls::{
-    API_SERVER_CLIENT, LeafRole, OVERDUE_DIVISOR, RENEWAL_INTERVAL, SHORT_RENEWAL_INTERVAL, SHORT_VALIDITY, Tls,
-    TlsMode, VALIDITY_MAX, VALIDITY_MIN, is_certificate_name, renewal_interval,
+    API_SERVER_CLIENT, CA_VALIDITY, LeafRole, OVERDUE_DIVISOR, RENEWAL_INTERVAL, SHORT_RENEWAL_INTERVAL,
+    SHORT_VALIDITY, Tls, TlsMode, VALIDITY_MAX, VALIDITY_MIN, is_certificate_name, renewal_interval,
 };
 pub(crate) use url::{Host, HttpUrl};
 pub(crate) use validated::Spec;

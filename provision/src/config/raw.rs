@@ -153,9 +153,21 @@ pub(crate) struct RawStorage {
 pub(crate) struct RawCompaction {
     pub(crate) mode: Option<CompactionMode>,
     /// With the mode periodic: how long history is kept.
+    #[serde(default, deserialize_with = "compaction_retention")]
     pub(crate) retention: Option<TimeSpan>,
     /// With the mode revision: how many revisions are kept.
     pub(crate) revisions: Option<u64>,
+}
+
+/// etcd has one flag for a time and for a number of revisions.
+fn compaction_retention<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<TimeSpan>, D::Error> {
+    TimeSpan::deserialize(deserializer).map(Some).map_err(|error| {
+        let hint = "for a number of revisions, write { mode = \"revision\", revisions = N }";
+        serde::de::Error::custom(format!(
+            "{}; {hint}",
+            error.to_string().lines().next().unwrap_or_default()
+        ))
+    })
 }
 
 #[derive(Debug, Default, Deserialize, JsonSchema)]

@@ -16,6 +16,8 @@ use crate::paths;
 pub(crate) const VALIDITY_MIN: TimeSpan = TimeSpan::from_hours(1);
 /// Maximum validity of a certificate. It is half the validity of the CA, because a certificate must not outlive its CA.
 pub(crate) const VALIDITY_MAX: TimeSpan = TimeSpan::from_hours(24 * 1825);
+/// The validity of the cluster's CA. A certificate with this validity begins and ends with its CA.
+pub(crate) const CA_VALIDITY: TimeSpan = TimeSpan::from_hours(24 * 3650);
 /// How often the timer looks for certificates that are due.
 pub(crate) const RENEWAL_INTERVAL: TimeSpan = TimeSpan::from_hours(1);
 /// Below this validity, the timer runs every [`SHORT_RENEWAL_INTERVAL`]. `pki/schedule.rs` asserts that both suffice.
@@ -67,6 +69,7 @@ pub(crate) struct RawTls {
     require_users: Option<Spanned<bool>>,
     plain: Option<Spanned<Vec<UrlKind>>>,
     peer_ca: Option<Spanned<String>>,
+    server_ca: Option<Spanned<String>>,
     kubeadm_dir: Option<Spanned<AbsolutePath>>,
     names: Option<Spanned<Vec<String>>>,
 }
@@ -85,6 +88,8 @@ pub(crate) struct Tls {
     pub(crate) dir: AbsolutePath,
     /// The validity of certificates from the cluster's own CA.
     pub(crate) validity: TimeSpan,
+    /// The validity of an application's certificate, unless its table has one.
+    pub(super) application_validity: TimeSpan,
     /// The fraction (0 to 1) of a certificate's validity period after which the certificate is renewed.
     pub(crate) renew_at: f64,
     /// Whether clients must present a certificate.
@@ -97,6 +102,8 @@ pub(crate) struct Tls {
     pub(crate) plain: Vec<UrlKind>,
     /// The CA file for peer connections, if it differs from the CA file for clients.
     pub(crate) peer_ca: Option<String>,
+    /// The CA file that verifies the servers, if it differs from the CA file for clients. The server never reads it.
+    pub(crate) server_ca: Option<String>,
     /// kubeadm's certificate directory. Its certificates for etcd are renewed, and copied to `dir`.
     pub(crate) kubeadm_dir: Option<AbsolutePath>,
     /// Extra names and addresses for the server's certificate, in addition to its listen and advertised addresses.
@@ -162,9 +169,18 @@ impl Tls {
         self.file("ca.crt")
     }
 
-    /// The file with the trusted CAs of members.
-    pub(crate) fn peer_authorities(&self) -> AbsolutePath {
-        self.file(self.peer_ca.as_deref().unwrap_or("ca.crt"))
+    /// The name of the file with the CAs that verify a certificate of `role`.
+    pub(crate) fn authorities_name(&self, role: LeafRole) -> &str {
+        let own = match role {
+            LeafRole::Server => self.server_ca.as_deref(),
+            LeafRole::Peer => self.peer_ca.as_deref(),
+            LeafRole::Client | LeafRole::Metrics => None,
+        };
+        own.unwrap_or("ca.crt")
+    }
+
+    pub(crate) fn authorities(&self, role: LeafRole) -> AbsolutePath {
+        self.file(self.authorities_name(role))
     }
 
     pub(crate) fn certificate(&self, role: LeafRole) -> AbsolutePath {
@@ -203,6 +219,9 @@ impl Tls {
         if self.is_on() {
             watch("ca", self.ca_file());
         }
+        if self.server_ca.is_some() {
+            watch("server-ca", self.authorities(LeafRole::Server));
+        }
         if let Some(path) = self.api_server_certificate() {
             watch(API_SERVER_CLIENT, path);
         }
@@ -236,12 +255,14 @@ pub(super) fn check_tls(raw: &RawTls, validator: &mut Validator<'_>) -> Tls {
         mode: raw.mode.unwrap_or_default(),
         dir: check_dir(raw, validator),
         validity,
+        application_validity: spanned_or(raw.validity.as_ref(), CA_VALIDITY),
         renew_at,
         client_auth: raw.client_auth.unwrap_or(true),
         names_users: raw.names_users.unwrap_or(true),
         require_users: raw.require_users.as_ref().map(|given| *given.get_ref()),
         plain: raw.plain.clone().map(Spanned::into_inner).unwrap_or_default(),
-        peer_ca: check_peer_ca(raw, validator),
+        peer_ca: check_ca_file(raw, "peer", raw.peer_ca.as_ref(), validator),
+        server_ca: check_ca_file(raw, "server", raw.server_ca.as_ref(), validator),
         kubeadm_dir: check_kubeadm_dir(raw, validator),
         names: check_names(raw, validator),
     };
@@ -286,12 +307,18 @@ fn check_kubeadm_dir(raw: &RawTls, validator: &mut Validator<'_>) -> Option<Abso
     Some(dir)
 }
 
-fn check_peer_ca(raw: &RawTls, validator: &mut Validator<'_>) -> Option<String> {
-    let given = raw.peer_ca.as_ref()?;
-    let name = files_mode_only(raw, "peer_ca", Some(given), validator)?;
+fn check_ca_file(
+    raw: &RawTls,
+    role: &str,
+    given: Option<&Spanned<String>>,
+    validator: &mut Validator<'_>,
+) -> Option<String> {
+    let given = given?;
+    let name = files_mode_only(raw, &format!("{role}_ca"), Some(given), validator)?;
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if name.starts_with('.') || name.is_empty() || !name.bytes().all(is_allowed) {
-        let message = format!("tls.peer_ca = {name:?} must be the name of a file in tls.dir, such as \"peer-ca.crt\"");
+        let message =
+            format!("tls.{role}_ca = {name:?} must be the name of a file in tls.dir, such as \"{role}-ca.crt\"");
         validator.reject(Some(given.span()), message);
         return None;
     }
@@ -460,6 +487,7 @@ mod tests {
             ("plain = [\"peer\"]\nmode = 'off'", "tls.plain"),
             ("require_users = true\nmode = 'off'", "tls.require_users"),
             ("peer_ca = \"x.crt\"", "tls.peer_ca"),
+            ("server_ca = \"x.crt\"", "tls.server_ca"),
         ] {
             assert_single_issue(&format!("[tls]\n{line}\n"), Some(2), key);
         }

@@ -120,9 +120,15 @@ impl Spec {
         // advertised URL is preferred.
         if self.tls.mode == TlsMode::Files
             && first.is_wildcard()
-            && let Some(AdvertisedUrl::Fixed(url)) = self.listen.advertise_client.first()
+            && let Some(AdvertisedUrl::Fixed(advertised)) = self.listen.advertise_client.first()
         {
-            return url.clone();
+            // The first may be that of a balancer.
+            let peers = || self.listen.advertise_peer.iter().filter_map(AdvertisedUrl::fixed);
+            let is_own = |url: &&HttpUrl| {
+                url.is_https() == advertised.is_https() && peers().any(|peer| peer.host() == url.host())
+            };
+            let mut urls = self.listen.advertise_client.iter().filter_map(AdvertisedUrl::fixed);
+            return urls.find(is_own).unwrap_or(advertised).clone();
         }
         first.for_local_connect()
     }
@@ -142,7 +148,8 @@ impl Spec {
             .find(|url| url.is_wildcard() || url.host() == client.host());
         let listener = on_same_host.or(listeners.first())?;
         let advertised = AdvertisedUrl::Fixed(client.clone());
-        let is_own = *client == self.local_client() || self.listen.advertise_client.contains(&advertised);
+        let is_own =
+            *client == self.listen.client[0].for_local_connect() || self.listen.advertise_client.contains(&advertised);
         Some(if is_own && !listener.is_wildcard() {
             listener.clone()
         } else {

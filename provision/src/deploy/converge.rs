@@ -343,7 +343,7 @@ pub(crate) fn finish(context: &Context<'_>, run: &mut Run, hosts: &[Host]) -> Re
     if !run.is_recovery {
         execute::finish_recovery_of_another_run(context, hosts)?;
     }
-    let exit = execute::show_result(context, hosts, issued);
+    let exit = execute::show_result(context, hosts, &issued);
     if RecoveryRecord::find(hosts).is_some() {
         context.output.line(RESTART_CLIENTS);
     }

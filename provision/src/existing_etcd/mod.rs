@@ -44,7 +44,7 @@ pub(crate) use etcd::{RunningEtcd, Supervisor};
 pub(crate) use inheritance::Inheritance;
 pub(crate) use record::{AdoptionRecord, write_private_file};
 pub(crate) use servers::EtcdServer;
-pub(crate) use tls::FileToCopy;
+pub(crate) use tls::{FileToCopy, SERVER_CA};
 pub(crate) use tmpfiles::tmpfiles_problem;
 
 /// The flags with which etcd generates its own certificates. They are not carried over, because the new configuration
@@ -129,12 +129,12 @@ impl Settings {
         self.urls("listen-client-urls", "http://localhost:2379")
     }
 
-    /// The URLs for the first queries, the most likely one first. No certificate is valid for a wildcard address, so
-    /// the advertised URLs are included if etcd listens on one with TLS.
+    /// The URL for the first queries. If it stands for a wildcard address, the certificate may have only the names of the
+    /// advertised URLs, which are returned too.
     ///
     /// # Errors
     /// When provision cannot use one of etcd's client URLs.
-    pub(crate) fn local_client_urls(&self) -> Result<Vec<HttpUrl>, CommandError> {
+    pub(crate) fn local_client(&self) -> Result<(HttpUrl, Vec<HttpUrl>), CommandError> {
         let first = self
             .tcp_urls("listen-client-urls", "http://localhost:2379")?
             .into_iter()
@@ -142,13 +142,10 @@ impl Settings {
         let first = first.ok_or_else(|| CommandError::usage("its --listen-client-urls is empty"))?;
         let advertised = self.urls("advertise-client-urls", "");
         let advertised = advertised.iter().filter_map(|url| url.parse::<HttpUrl>().ok());
-        let mut urls: Vec<HttpUrl> = advertised
-            .filter(|url| url.is_https() && !url.is_wildcard() && first.is_https() && first.is_wildcard())
-            .take(1)
-            .collect();
-        urls.push(first.for_local_connect());
-        urls.dedup();
-        Ok(urls)
+        Ok((
+            first.for_local_connect(),
+            advertised.filter(|_| first.is_wildcard()).collect(),
+        ))
     }
 
     fn tcp_urls(&self, flag: &str, default: &str) -> Result<Vec<HttpUrl>, CommandError> {
@@ -370,6 +367,12 @@ impl Settings {
             CommandError::usage(format!("its --auto-compaction-retention is {retention}"))
                 .hint(Hint::text("set it to a number, or a duration such as 30m"))
         })?;
+        if mode == "revision" && retention.parse::<u64>().is_err() {
+            table.changes.push(format!(
+                "in the mode revision, etcd takes the retention {retention} for its nanoseconds as a number of revisions, so \
+                 it never compacts; that is carried over, so correct storage.compaction afterwards"
+            ));
+        }
         table.add_flag("auto-compaction-mode", compaction);
         for flag in SERVER_FLAGS {
             let Some(unit) = flag.unit else { continue };

@@ -10,9 +10,11 @@ use holdfast_tests::tools::{EtcdVersion, etcd_program};
 use super::{Settings, effective_settings};
 use crate::client::PeerMember;
 use crate::client::test_server::rendered_env;
+use crate::clock;
 use crate::command::CommandError;
-use crate::config::{self, ByteSize, Compaction, MemberId, Spec, exposure};
+use crate::config::{self, ByteSize, Compaction, LeafRole, MemberId, Spec, exposure};
 use crate::host::{EtcdProcess, server_tool_built};
+use crate::pki::{CertificateAuthority, certificate_spec};
 
 /// The size of the database.
 const SIZE: ByteSize = ByteSize::from_mib(1);
@@ -217,6 +219,61 @@ fn client_certificate_requirements_are_preserved() {
     let peer_ca_flag = "--peer-trusted-ca-file=/pki/peer-ca.crt";
     let spec = spec_of(&[&SECURE[..], &[authorities, peer_ca_flag]].concat(), &[]);
     assert_eq!(spec.tls.peer_ca.as_deref(), Some("peer-ca.crt"));
+}
+
+#[test]
+fn ca_of_the_server_is_found_and_admits_no_client() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let now = clock::unix_seconds();
+    let [company, clients] =
+        ["company", "clients"].map(|name| CertificateAuthority::generate(name, now).expect("a CA"));
+    let request = certificate_spec(&config::parse("", None).expect("valid"), LeafRole::Server, "n1");
+    let (certificate, key) = company.issue(&request, now).expect("issued");
+    for (name, text) in [
+        ("a-with-key.pem", company.key_pem().as_str()),
+        ("clients.crt", clients.pem()),
+        ("company.crt", company.pem()),
+        ("server.crt", &certificate),
+        ("server.key", &key),
+    ] {
+        std::fs::write(dir.path().join(name), text).expect("written");
+    }
+
+    // In the last round the CA is gone, and the server's own certificate must not stand in for it.
+    for (trusted, server_ca) in [
+        ("clients.crt", Some("company.crt")),
+        ("company.crt", None),
+        ("clients.crt", None),
+    ] {
+        let flags = format!(
+            "--listen-client-urls=https://127.0.0.1:2379 --advertise-client-urls=https://127.0.0.1:2379 \
+             --cert-file={0}/server.crt --key-file={0}/server.key --trusted-ca-file={0}/{trusted}",
+            dir.path().display()
+        );
+        let flags = Vec::from_iter(flags.split(' '));
+        assert_eq!(spec_of(&flags, &[]).tls.server_ca.is_some(), server_ca.is_some());
+
+        let process = EtcdProcess {
+            arguments: flags.into_iter().map(str::to_owned).collect(),
+            environment: Vec::new(),
+            folder: "/".into(),
+        };
+        let settings = settings(&process).expect("valid");
+        let login = settings.logins().expect("logins").remove(0);
+        assert_eq!(login.ca_file, dir.path().join(server_ca.unwrap_or(trusted)));
+        let files = settings.files_to_copy(&login);
+        let source = |name: &str| {
+            files
+                .iter()
+                .find(|file| file.name == name)
+                .map(|file| file.from.clone())
+        };
+        assert_eq!(source("ca.crt"), Some(dir.path().join(trusted)));
+        assert_eq!(source("server-ca.crt"), server_ca.map(|name| dir.path().join(name)));
+        if trusted == "company.crt" {
+            std::fs::remove_file(dir.path().join(trusted)).expect("removed");
+        }
+    }
 }
 
 #[test]

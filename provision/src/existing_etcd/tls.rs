@@ -6,11 +6,16 @@ use super::{Settings, TomlBuilder, list, path_text, text};
 use crate::client::{PeerMember, TlsFiles};
 use crate::command::{CommandError, Hint};
 use crate::config::{API_SERVER_CLIENT, CLIENT_HTTP_URLS, LeafRole};
-use crate::pki::{LeafCertificate, TrustedCas};
+use crate::host::parent_dir;
+use crate::pki::{LeafCertificate, TrustedCas, cert_dir};
 use crate::{clock, paths};
 
 /// The file name of the peer CA, used if it differs from the client CA.
 const PEER_CA: &str = "peer-ca.crt";
+/// Likewise for the CA of the server's certificate.
+pub(crate) const SERVER_CA: &str = "server-ca.crt";
+/// Where Debian and Red Hat keep single certificates of trusted CAs.
+const SYSTEM_CA_DIRS: [&str; 2] = ["/etc/ssl/certs", "/etc/pki/ca-trust/source/anchors"];
 
 /// A certificate or key file, and its new name in `tls.dir`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,6 +92,7 @@ impl Settings {
         }
         pairs.extend(own.into_iter().chain([self.pair("peer-client-")]).flatten());
         pairs.dedup();
+        let ca_file = self.server_ca_file().unwrap_or(ca_file);
         let files = |pair| TlsFiles {
             ca_file: ca_file.clone(),
             pair: Some(pair),
@@ -110,6 +116,48 @@ impl Settings {
         peer.filter(|path| Some(path) != self.ca_file().as_ref())
     }
 
+    /// A file that verifies the server's certificate, if the client CA does not. etcd has no flag for it, so it is searched
+    /// near etcd's other files. Only provision and the tools read it, so it admits no client.
+    fn server_ca_file(&self) -> Option<PathBuf> {
+        let (certificate, _) = self.pair("").or_else(|| self.pair("peer-"))?;
+        let leaf = LeafCertificate::read(&std::fs::read_to_string(&certificate).ok()?).ok()?;
+        let verifies = |path: &PathBuf| {
+            // A file with a key must not be copied as a public one.
+            let pem = cert_dir::read(path)
+                .ok()
+                .flatten()
+                .filter(|pem| !pem.contains("PRIVATE KEY"));
+            let trust = pem.and_then(|pem| TrustedCas::read(&pem).ok());
+            let time = leaf.clamp_to_validity(clock::unix_seconds());
+            trust.is_some_and(|trust| leaf.verify(LeafRole::Server, &trust, time).is_ok())
+        };
+        let client_ca = self.ca_file()?;
+        if verifies(&client_ca) {
+            return None;
+        }
+
+        let dirs = [&certificate, &client_ca].map(|file| parent_dir(file));
+        let entries = dirs
+            .into_iter()
+            .chain(SYSTEM_CA_DIRS.map(Path::new))
+            .flat_map(std::fs::read_dir);
+        let mut found = Vec::from_iter(entries.flatten().flatten().map(|entry| entry.path()));
+
+        // The certificate itself would verify neither its successor nor another member, and
+        // a large bundle has CAs that are not needed.
+        let is_copy = |path: &Path| {
+            let first = cert_dir::read(path)
+                .ok()
+                .flatten()
+                .and_then(|pem| LeafCertificate::read(&pem).ok());
+            first.is_some_and(|first| first.fingerprint() == leaf.fingerprint())
+        };
+        found.retain(|path| path.is_file() && (leaf.is_self_issued() || !is_copy(path)));
+        found.sort_by_cached_key(|path| (path.metadata().map_or(0, |it| it.len()), path.clone()));
+        let named = [Some(Path::new(paths::PKI_DIR).join(SERVER_CA)), self.peer_ca_file()];
+        named.into_iter().flatten().chain(found).find(verifies)
+    }
+
     /// kubeadm's certificate directory, if this is the etcd of a control plane host and uses the files there.
     fn kubeadm_dir(&self) -> Option<PathBuf> {
         let dir = self.ca_file()?.parent()?.parent()?.to_owned();
@@ -126,7 +174,8 @@ impl Settings {
     /// Certificates and keys to copy, so that the service can read them. Provision logs in with `login`.
     pub(crate) fn files_to_copy(&self, login: &TlsFiles) -> Vec<FileToCopy> {
         let mut files = vec![
-            (Some(login.ca_file.clone()), "ca.crt".to_owned()),
+            (self.ca_file(), "ca.crt".to_owned()),
+            (self.server_ca_file(), SERVER_CA.to_owned()),
             (self.peer_ca_file(), PEER_CA.to_owned()),
         ];
         let (server, peer) = (self.pair(""), self.pair("peer-"));
@@ -203,6 +252,9 @@ impl Settings {
         }
         if self.peer_ca_file().is_some() {
             table.add("tls", "peer_ca", text(PEER_CA));
+        }
+        if self.server_ca_file().is_some() {
+            table.add("tls", "server_ca", text(SERVER_CA));
         }
         if let Some(dir) = self.kubeadm_dir() {
             table.add("tls", "kubeadm_dir", path_text(&dir));

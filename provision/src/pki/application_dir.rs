@@ -1,22 +1,24 @@
 //! The directory with an application's certificate and settings. `provision` writes it, and
-//! `provision pki renew-client` keeps a copy of it current.
+//! `provision pki renew-client` can keep a copy of it current.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use provision_base::text::shell_quote;
 use rcgen::CertificateParams;
 use serde::{Deserialize, Serialize};
 
 use super::authority::PrivateKey;
 use super::client::{Credential, exchange};
+use super::client_env::client_env;
 use super::protocol::{GrantedCertificates, LeafCsr, Purpose, SigningRequest};
 use super::{
     CertificateAuthority, CertificateSpec, ClockReading, LeafCertificate, PkiError, TrustedCas, cert_dir,
     verify_key_pair,
 };
-use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, TlsFiles, parallel_map};
+use crate::client::TlsFiles;
+use crate::clock;
 use crate::command::{CommandError, Failure, Hint, shell_command};
 use crate::config::{API_SERVER_CLIENT, HttpUrl, LeafRole, TimeSpan};
 use crate::host::records::state_file;
@@ -24,25 +26,9 @@ use crate::host::{Ownership, file_error, ignore_in_git, parent_dir, replace_file
 
 const SETTINGS_FILE: &str = "holdfast-client.json";
 
-/// Sets `holdfast_dir` to the absolute directory of the sourced `client.env`. If the text was evaluated or piped, it sets
-/// a path that has no files. POSIX has no variable for a sourced file, but dash and BusyBox keep the file open.
-const FIND_OWN_DIR: &str = r#"
-# The certificates beside this file are used, or else those in the directory for which it was written.
-if [ -n "${BASH_VERSION-}" ]; then
-    holdfast_dir=${BASH_SOURCE-}
-elif [ -n "${ZSH_VERSION-}" ]; then
-    eval 'holdfast_dir=${(%):-%x}'
-else
-    read -r holdfast_dir 2>/dev/null </proc/self/stat || holdfast_dir=
-    holdfast_dir=$(readlink "/proc/${holdfast_dir%% *}"/fd/* 2>/dev/null | sed -n '/\/client\.env$/h; $ { g; p; }') || :
-fi
-case $holdfast_dir in
-/client.env | /*/client.env) holdfast_dir=${holdfast_dir%/*} ;;
-*/client.env) holdfast_dir=$PWD/${holdfast_dir%/*} ;;
-client.env) holdfast_dir=$PWD ;;
-*) holdfast_dir=/dev/null ;;
-esac
-"#;
+/// The signer drops connections beyond its limit for an address, which then allows one each second.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(120);
+const BUSY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Hosts of other releases read this, so a new key needs a default.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -53,6 +39,9 @@ pub(crate) struct ApplicationSettings {
     /// The client URLs of the members. Each of their hosts signs.
     pub(crate) endpoints: Vec<String>,
     pub(crate) signer_port: u16,
+    /// The former endpoint whose signer has responded last. The present ones may be balancers without that port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) last_signer: Option<String>,
     /// The fraction of its validity after which the certificate is renewed.
     pub(crate) renew_at: f64,
 }
@@ -120,7 +109,12 @@ impl ApplicationDir {
     }
 
     pub(super) fn is_due(&self, leaf: &LeafCertificate, now: u64) -> bool {
-        super::due_at(leaf, None, self.settings.renew_at) <= now.cast_signed()
+        // A damaged bundle is replaced by the renewal, or reported by it.
+        let trust = read(&self.bundle_path())
+            .ok()
+            .and_then(|pem| TrustedCas::read(&pem).ok());
+        !trust.is_some_and(|trust| leaf.ends_with_ca(&trust))
+            && super::due_at(leaf, None, self.settings.renew_at) <= now.cast_signed()
     }
 
     pub(crate) fn write_pair(&self, certificate: &str, key: &str) -> Result<(), PkiError> {
@@ -153,7 +147,8 @@ impl ApplicationDir {
     }
 
     /// Gets the trusted CAs and the endpoints from the signing host, and with `renews` a certificate for the same key.
-    pub(super) fn update(&mut self, renews: bool, now: u64) -> Result<(), PkiError> {
+    /// Returns whether the certificate lasts as long as the CA, although the settings now have a validity.
+    pub(super) fn update(&mut self, renews: bool, now: u64) -> Result<bool, PkiError> {
         if let Some(expiry) = certificates::describe_expiry(&self.certificate_path(), now) {
             return Err(PkiError::Refused(
                 CommandError::failed(expiry)
@@ -166,7 +161,7 @@ impl ApplicationDir {
                     )),
             ));
         }
-        let granted = self.send(&SigningRequest {
+        let (granted, signer) = self.send(&SigningRequest {
             host: self.settings.name.clone(),
             leaves: Vec::from_iter(renews.then(|| self.csr()).transpose()?),
             peer_port: None,
@@ -178,12 +173,16 @@ impl ApplicationDir {
             None => read(&self.certificate_path())?,
         };
         let leaf = self.match_key(&certificate)?;
-        TrustedCas::read(&granted.bundle)
-            .and_then(|trust| leaf.verify(LeafRole::Client, &trust, leaf.clamp_to_validity(now)))
-            .map_err(|why| PkiError::refused(format!("the response of the signing host is unusable: {why}")))?;
+        let unusable = |why| PkiError::refused(format!("the response of the signing host is unusable: {why}"));
+        let trust = TrustedCas::read(&granted.bundle).map_err(unusable)?;
+        leaf.verify(LeafRole::Client, &trust, leaf.clamp_to_validity(now))
+            .map_err(unusable)?;
+
+        self.settings.last_signer = Some(signer.to_string()).filter(|signer| !granted.endpoints.contains(signer));
         self.settings.endpoints = granted.endpoints;
         self.write_settings(&granted.bundle)?;
-        write(&self.certificate_path(), &certificate)
+        write(&self.certificate_path(), &certificate)?;
+        Ok(granted.has_short_validity && leaf.ends_with_ca(&trust))
     }
 
     /// Gives the key a new certificate, on the host that has the CA. As with a signer, a certificate of another user or
@@ -215,19 +214,6 @@ impl ApplicationDir {
         )
     }
 
-    /// Shows the certificate to the members. They would otherwise report the one of a long-lived connection.
-    pub(super) fn connect_to_members(&self) {
-        parallel_map(self.urls().collect::<Vec<_>>(), |url| {
-            let address = MemberAddress::at(url, Some(self.tls_files()));
-            // Only the handshake matters, and a member that is down has no old connection.
-            let _ = MemberClient::connect_for_probe(&address, MEMBER_TIMEOUT).and_then(|mut client| client.status());
-        });
-    }
-
-    fn urls(&self) -> impl Iterator<Item = HttpUrl> {
-        self.settings.endpoints.iter().flat_map(|url| url.parse())
-    }
-
     fn key(&self) -> Result<PrivateKey, PkiError> {
         PrivateKey::read(read(&self.key_path())?)
             .ok_or_else(|| PkiError::file(self.key_path(), "its type of key is not supported"))
@@ -244,55 +230,43 @@ impl ApplicationDir {
         })
     }
 
-    /// Tries every host, because some may be down.
-    fn send(&self, request: &SigningRequest) -> Result<GrantedCertificates, PkiError> {
+    /// Tries every host, because some may be down. Returns the response and its sender.
+    fn send(&self, request: &SigningRequest) -> Result<(GrantedCertificates, HttpUrl), PkiError> {
         let config = self
             .tls_files()
             .client_config()
             .map_err(|error| PkiError::refused(error.to_string()))?;
-        let mut problems = vec!["no host renews this certificate:".to_owned()];
-        for url in self.urls() {
-            match exchange(
-                &url.with_port(self.settings.signer_port),
-                config.clone(),
-                request,
-                Credential::Member,
-            ) {
-                Ok(granted) => return Ok(granted),
-                Err(PkiError::SignerUnreachable { signer, cause }) => problems.push(format!("{signer}: {cause}")),
-                Err(error) => problems.push(error.with_advice()),
+        let urls = self.settings.endpoints.iter().chain(&self.settings.last_signer);
+        let urls: Vec<HttpUrl> = urls.flat_map(|url| url.parse()).collect();
+
+        let deadline = clock::now() + BUSY_TIMEOUT;
+        loop {
+            let (mut problems, mut is_busy) = (Vec::new(), false);
+            for url in &urls {
+                let signer = url.with_port(self.settings.signer_port);
+                match exchange(&signer, config.clone(), request, Credential::Member) {
+                    Ok(granted) => return Ok((granted, url.clone())),
+                    Err(PkiError::SignerUnreachable {
+                        signer,
+                        cause,
+                        has_hung_up,
+                    }) => {
+                        is_busy |= has_hung_up;
+                        problems.push(format!("{signer}: {cause}"));
+                    }
+                    Err(error) => problems.push(error.with_advice()),
+                }
             }
+
+            if !is_busy || clock::now() >= deadline {
+                return Err(PkiError::refused(format!(
+                    "no host renews this certificate:\n{}\nIf the CA or all members were replaced, copy the client's new files here.",
+                    problems.join("\n")
+                )));
+            }
+            std::thread::sleep(BUSY_PAUSE);
         }
-        problems.push("If the CA was replaced, copy the client's new files here.".to_owned());
-        Err(PkiError::refused(problems.join("\n")))
     }
-}
-
-/// The variables for `holdfast` and `etcdctl`, as a shell script for the directory of the certificate. A copy of that
-/// directory uses its own files.
-pub(crate) fn client_env(endpoints: &[String], tls: Option<&TlsFiles>) -> String {
-    let mut text = "# Written by provision, for holdfast and etcdctl.\n".to_owned();
-    text += &format!("export ETCDCTL_ENDPOINTS={}\n", shell_quote(&endpoints.join(",")));
-    let Some(TlsFiles {
-        ca_file,
-        pair: Some((certificate, key)),
-    }) = tls
-    else {
-        return text;
-    };
-
-    let dir = parent_dir(certificate);
-    let quote = |path: &Path| shell_quote(&path.to_string_lossy());
-    let in_dir = |path: &Path| {
-        let relative = path.strip_prefix(dir);
-        relative.map_or_else(|_| quote(path), |name| format!("\"$holdfast_dir\"/{}", quote(name)))
-    };
-    text += FIND_OWN_DIR;
-    text += &format!("[ -e {} ] || holdfast_dir={}\n\n", in_dir(certificate), quote(dir));
-    for (name, path) in [("CACERT", ca_file), ("CERT", certificate), ("KEY", key)] {
-        text += &format!("export ETCDCTL_{name}={}\n", in_dir(path));
-    }
-    text + "unset holdfast_dir\n"
 }
 
 fn kubeadm_settings(endpoints: &[String]) -> String {
@@ -330,78 +304,4 @@ fn write(path: &Path, text: &str) -> Result<(), PkiError> {
         mode: old.mode() & 0o777,
     });
     Ok(replace_file(path, text.as_bytes(), ownership)?)
-}
-
-#[cfg(test)]
-mod tests {
-    use provision_base::subprocess::Subprocess;
-
-    use super::*;
-
-    /// Writes the directory `first`, and copies it to `it's a/copy`. Each way to read `client.env` must give the files of
-    /// one of them, also after a change of the working directory.
-    fn check_shell(shell: &str) {
-        let root = tempfile::tempdir().expect("temporary directory");
-        let root = root.path().canonicalize().expect("it exists");
-        let (first, copy) = (root.join("first"), root.join("it's a/copy"));
-        let settings = ApplicationSettings {
-            name: "k8s".to_owned(),
-            kubernetes: true,
-            endpoints: vec!["https://[fd00::1]:2379".to_owned()],
-            signer_port: 1,
-            renew_at: 0.5,
-        };
-        let dir = ApplicationDir::new(&first, settings).expect("a path");
-        dir.write_settings("bundle").expect("written");
-        dir.write_pair("certificate", "key").expect("written");
-        assert_eq!(
-            read(&first.join(".gitignore")).expect("a file"),
-            "/apiserver-etcd-client.key\n"
-        );
-        let prepare = r#"mkdir "it's a" alone && cp -r first "it's a/copy" && cp first/client.env alone"#;
-        Subprocess::new("sh")
-            .args(["-c", prepare])
-            .dir(&root)
-            .run()
-            .expect("copied");
-
-        for (read, expected) in [
-            (". first/client.env", &first),
-            (r#". "it's a/copy/client.env""#, &copy),
-            (r#". "$PWD/it's a/copy/client.env""#, &copy),
-            ("cd it*/copy; . ./client.env", &copy),
-            ("cd first; load() { . ../it*/copy/client.env; }; load", &copy),
-            (". alone/client.env", &first),
-            (r#"cd it*/copy; eval "$(cat client.env)""#, &first),
-        ] {
-            // The subshell has another process ID than `$$`.
-            let script = format!("set -eu; ({read}; cd /; printenv ETCDCTL_ENDPOINTS ETCDCTL_CACERT ETCDCTL_KEY; :)");
-            let output = Subprocess::new(shell).args(["-c", &script]).dir(&root).run();
-            let printed = output.expect(read).text();
-            let (endpoints, paths) = printed.split_once('\n').expect(read);
-            assert_eq!(endpoints, "https://[fd00::1]:2379");
-
-            let paths = Vec::from_iter(
-                paths
-                    .lines()
-                    .map(|path| Path::new("/").join(path).canonicalize().expect(read)),
-            );
-            let files = ["etcd/ca.crt", "apiserver-etcd-client.key"].map(|name| expected.join(name));
-            assert_eq!(paths, files, "{shell}: {read}");
-        }
-    }
-
-    #[test]
-    fn copy_of_the_directory_uses_its_own_files() {
-        check_shell("sh");
-    }
-
-    #[test]
-    #[ignore = "needs bash, dash and zsh"]
-    fn client_env_works_in_each_shell() {
-        prerequisites::require!("bash", "dash", "zsh");
-        for shell in ["bash", "dash", "zsh"] {
-            check_shell(shell);
-        }
-    }
 }

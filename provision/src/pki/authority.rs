@@ -13,12 +13,11 @@ use time::{Duration, OffsetDateTime};
 
 use super::CertificateError;
 use super::{LeafCertificate, PkiError};
-use crate::config::{LeafRole, TimeSpan};
+use crate::config::{CA_VALIDITY, LeafRole, TimeSpan};
 use crate::host::clock::doubt::{ClockReading, TIME_ZONE_ERROR};
 
 const PEM_CERTIFICATE_HEADER: &str = "-----BEGIN CERTIFICATE-----";
-/// Validity of a CA certificate.
-const AUTHORITY_DAYS: i64 = 3650;
+const AUTHORITY_LENGTH: Duration = Duration::milliseconds(CA_VALIDITY.as_millis() as i64);
 /// By how many seconds every certificate begins before it is issued. Releases before 0.5.0 never begin earlier.
 pub(super) const BACKDATING_MIN: i64 = 5 * 60;
 
@@ -83,8 +82,7 @@ impl CertificateAuthority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.serial_number = Some(serial()?);
         // A CA that a wrong clock has dated in the future could only be replaced.
-        let length = Duration::days(AUTHORITY_DAYS);
-        (params.not_before, params.not_after) = validity_period(now.into(), length, length);
+        (params.not_before, params.not_after) = validity_period(now.into(), AUTHORITY_LENGTH, AUTHORITY_LENGTH);
         let certificate = params.self_signed(&key).map_err(creation_error)?;
         Ok(CertificateAuthority {
             pem: certificate.pem(),
@@ -148,7 +146,7 @@ impl CertificateAuthority {
         else {
             return 0;
         };
-        let length = Duration::days(AUTHORITY_DAYS).whole_seconds();
+        let length = AUTHORITY_LENGTH.whole_seconds();
         let backdating = if not_after - not_before == 2 * length {
             length
         } else {
@@ -187,11 +185,16 @@ impl CertificateAuthority {
     ) -> Result<String, PkiError> {
         let creation_error = |cause| creation_error(request, cause);
         let time = time.into();
-        let not_before = u64::try_from(self.certificate()?.not_before).unwrap_or(0);
+        let own = self.certificate()?;
+        let not_before = u64::try_from(own.not_before).unwrap_or(0);
         if not_before > time.now {
             return Err(PkiError::ClockBehind(timespec::format_utc(not_before)));
         }
         let mut params = params(request, time)?;
+        if request.validity >= CA_VALIDITY {
+            // This period does not depend on the clock, so a wrong one cannot harm it.
+            (params.not_before, params.not_after) = (date(own.not_before), date(own.not_after));
+        }
         params.serial_number = Some(serial()?);
         params.use_authority_key_identifier_extension = true;
         let issuer = Issuer::from_ca_cert_der(&self.der.as_slice().into(), &self.key).map_err(creation_error)?;
@@ -246,17 +249,16 @@ pub(super) fn backdating(validity: i64) -> i64 {
 }
 
 fn validity_period(time: ClockReading, backdating: Duration, length: Duration) -> (OffsetDateTime, OffsetDateTime) {
-    let [earliest, latest] = [time.earliest(), time.latest()].map(|seconds| {
-        let time = i64::try_from(seconds)
-            .ok()
-            .and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds).ok());
-        time.unwrap_or(OffsetDateTime::UNIX_EPOCH)
-    });
+    let [earliest, latest] = [time.earliest(), time.latest()].map(|seconds| date(seconds.cast_signed()));
     let begin = earliest.checked_sub(backdating).unwrap_or(earliest);
     (
         begin.max(OffsetDateTime::UNIX_EPOCH),
         latest.checked_add(length).unwrap_or(latest),
     )
+}
+
+fn date(unix_seconds: i64) -> OffsetDateTime {
+    OffsetDateTime::from_unix_timestamp(unix_seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
 
 fn serial() -> Result<SerialNumber, PkiError> {

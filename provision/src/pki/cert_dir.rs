@@ -209,6 +209,11 @@ impl CertDir {
         read_parsed(self.bundle_path(), TrustedCas::read)
     }
 
+    /// The CAs that verify a certificate of `role`.
+    pub(super) fn trust_for(&self, tls: &Tls, role: LeafRole) -> Result<Option<TrustedCas>, PkiError> {
+        read_parsed(self.path.join(tls.authorities_name(role)), TrustedCas::read)
+    }
+
     /// The first of the trusted CA certificates, for display.
     pub(crate) fn bundle(&self) -> Result<Option<LeafCertificate>, PkiError> {
         read_parsed(self.bundle_path(), LeafCertificate::read)
@@ -424,7 +429,7 @@ fn read_parsed<T, E: std::fmt::Display>(
 }
 
 /// The text of a file; `None` if it does not exist.
-pub(super) fn read(path: &Path) -> Result<Option<String>, PkiError> {
+pub(crate) fn read(path: &Path) -> Result<Option<String>, PkiError> {
     let file = match std::fs::File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == NotFound => return Ok(None),

@@ -1,6 +1,7 @@
 //! The client side of certificate signing: joining with a token, and renewing with the certificate of a member.
 
 use std::fmt;
+use std::io::ErrorKind;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -390,6 +391,10 @@ pub(super) fn exchange(
         Err(error) => Err(PkiError::SignerUnreachable {
             signer: signer.authority(),
             cause: error.to_string(),
+            has_hung_up: matches!(
+                error.kind(),
+                ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
+            ),
         }),
     }
 }

@@ -69,8 +69,12 @@ impl LeafCertificate {
         })
     }
 
-    pub(super) fn fingerprint(&self) -> String {
+    pub(crate) fn fingerprint(&self) -> String {
         fingerprint(&self.der)
+    }
+
+    pub(crate) fn is_self_issued(&self) -> bool {
+        X509Certificate::from_der(&self.der).is_ok_and(|(_, parsed)| parsed.issuer() == parsed.subject())
     }
 
     /// Whether the certificate contains all of `names`.
@@ -141,6 +145,12 @@ impl LeafCertificate {
     pub(crate) fn has_validity(&self, validity: TimeSpan) -> bool {
         let validity = validity.as_duration().as_secs().cast_signed();
         [BACKDATING_MIN, backdating(validity)].contains(&(self.not_after - self.not_before - validity))
+    }
+
+    /// Whether it ends with its CA, which is one of `trust`. No renewal could extend it.
+    pub(crate) fn ends_with_ca(&self, trust: &TrustedCas) -> bool {
+        let mut authorities = trust.authorities.iter().flat_map(LeafCertificate::from_der);
+        authorities.any(|authority| (authority.not_before, authority.not_after) == (self.not_before, self.not_after))
     }
 
     /// Whether it lasts longer than the cluster's CA issues it for this time.

@@ -12,9 +12,10 @@ mod application_dir;
 mod applications;
 mod authority;
 mod ca_copy;
-mod cert_dir;
+pub(crate) mod cert_dir;
 mod certificate_error;
 mod client;
+mod client_env;
 mod clock_record;
 #[cfg(test)]
 mod cluster_tests;
@@ -29,6 +30,7 @@ mod lost_ca;
 mod missing;
 pub(crate) mod names;
 mod own_applications;
+mod own_names;
 mod probe;
 mod protocol;
 mod rate_limit;
@@ -50,7 +52,7 @@ mod status;
 mod token;
 
 pub(crate) use crate::host::clock::doubt::ClockReading;
-pub(crate) use application_dir::{ApplicationDir, ApplicationSettings, client_env};
+pub(crate) use application_dir::{ApplicationDir, ApplicationSettings};
 #[cfg(test)]
 pub(crate) use applications::ApplicationsRecord;
 pub(crate) use applications::{APPLICATIONS_FILE, Applications};
@@ -59,6 +61,7 @@ pub(crate) use ca_copy::CaCopy;
 pub(crate) use cert_dir::{CertDir, FileOwner};
 pub(crate) use certificate_error::CertificateError;
 pub(crate) use client::{JoinTarget, can_renew, check_signer, join, signer_address};
+pub(crate) use client_env::client_env;
 pub(crate) use clock_record::{confirm_clock, read_clock, recorded_clock_jump};
 pub(crate) use inventory::{PkiInventory, newest_ca, trusted_cas};
 pub(crate) use leaf::{LeafCertificate, TrustedCas, verify_key_pair};
@@ -121,7 +124,12 @@ pub(crate) enum PkiError {
     #[error("{}", .0.cause())]
     Refused(CommandError),
     #[error("{signer} does not respond: {cause}")]
-    SignerUnreachable { signer: String, cause: String },
+    SignerUnreachable {
+        signer: String,
+        cause: String,
+        /// Whether it has closed the connection without a word, as it does when it is busy.
+        has_hung_up: bool,
+    },
     #[error(
         "the CA key is not on this host ({})", .0.display()
     )]

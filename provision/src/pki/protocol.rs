@@ -92,6 +92,9 @@ pub(super) struct GrantedCertificates {
     /// For an application: the client URLs of the members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) endpoints: Vec<String>,
+    /// For an application: whether its certificates should end before the CA.
+    #[serde(default)]
+    pub(super) has_short_validity: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) share: Option<Share>,
 }

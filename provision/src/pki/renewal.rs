@@ -1,24 +1,22 @@
 //! Decides which certificates of a host must be replaced, and replaces them.
 
 use std::fmt;
-use std::net::IpAddr;
 use std::path::PathBuf;
 
 use super::CertificateError;
 use super::authority::PrivateKey;
 use super::client::{SignerRecord, fetch_bundle, request_certificates, retire_old_keys};
-use super::clock_record;
 use super::protocol::GrantedCertificates;
 use super::status::{ProblemKind, has_former_host_name, judge};
 use super::{
     CaCopy, CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, TrustedCas, common_name, names,
 };
+use super::{clock_record, own_names};
 use crate::command::{CommandError, Hint, shell_command};
-use crate::config::{Cluster, HttpUrl, LeafRole, Spec, Tls, is_certificate_name};
+use crate::config::{Cluster, LeafRole, Spec, Tls};
 use crate::desired::DirKind;
 use crate::host::clock::doubt::{ClockReading, TIME_ZONE_ERROR};
 use crate::host::files::set_aside::{aside_path, move_entries};
-use crate::host::network::addresses::network_addresses;
 
 /// Why a certificate is created.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +32,7 @@ pub(crate) enum RenewalReason {
     CaChanged,
     /// It is valid for longer than `tls.validity`, as after a renewal under a clock that was ahead.
     EndsTooLate,
-    /// The host has another name now.
+    /// The host has another name now, or a further one.
     HostRenamed,
     /// Requested by the operator.
     Requested,
@@ -242,24 +240,6 @@ pub(crate) fn init(dir: &CertDir, cluster: &str, now: u64) -> Result<Certificate
     Ok(authority)
 }
 
-/// Clients of a wildcard listener may use any address of the host. Only a host with the CA gets them, because the
-/// others may ask only for the names that their token has allowed.
-fn add_own_addresses(request: &mut CertificateSpec, spec: &Spec, host: &str) -> Result<(), PkiError> {
-    if request.role != LeafRole::Server || !spec.listen.client.iter().any(HttpUrl::is_wildcard) {
-        return Ok(());
-    }
-    for name in network_addresses()?
-        .iter()
-        .map(IpAddr::to_string)
-        .chain([host.to_owned()])
-    {
-        if is_certificate_name(&name) && !request.names.contains(&name) {
-            request.names.push(name);
-        }
-    }
-    Ok(())
-}
-
 fn issue_certificates(
     dir: &CertDir,
     spec: &Spec,
@@ -277,6 +257,8 @@ fn issue_certificates(
     }
     dir.fix_access()?;
     let clock = clock_record::read_and_record(dir, &spec.tls, now);
+    let lacks_own_name = dir.has_authority()
+        && matches!(dir.leaf(LeafRole::Server), Ok(Some(leaf)) if !leaf.has_names(&own_names::dns_names(dir, spec, host)));
     let wanted = |issuer: Option<&TrustedCas>| -> Vec<(CertificateSpec, RenewalReason)> {
         // The server and peer certificates are renewed last, because other hosts use those two to track this host's
         // progress.
@@ -288,7 +270,9 @@ fn issue_certificates(
             .map(|role| certificate_spec(spec, *role, host));
         request
             .filter_map(|request| {
-                let why = select(renewal_reason(dir, spec, request.role, host, issuer, clock))?;
+                let new_name =
+                    (lacks_own_name && request.role == LeafRole::Server).then_some(RenewalReason::HostRenamed);
+                let why = select(renewal_reason(dir, spec, request.role, host, issuer, clock).or(new_name))?;
                 Some((request, why))
             })
             .collect()
@@ -300,7 +284,13 @@ fn issue_certificates(
         let authority = dir.authority()?;
         let issuer = TrustedCas::read(authority.pem()).map_err(PkiError::refused)?;
         for (mut request, why) in wanted(Some(&issuer)) {
-            add_own_addresses(&mut request, spec, host)?;
+            if request.role == LeafRole::Server {
+                for name in own_names::all(dir, spec, host)? {
+                    if !request.names.contains(&name) {
+                        request.names.push(name);
+                    }
+                }
+            }
             let key = key(dir, &request, keys)?;
             let pem = authority.sign(&request, &key.pair, clock)?;
             let installed = install_certificate(dir, &request, why, &pem, &key.pem, &trust, now)?;

@@ -137,6 +137,7 @@ fn signer_without_the_token_is_not_trusted() {
         let granted = GrantedCertificates {
             share: None,
             endpoints: Vec::new(),
+            has_short_validity: false,
             bundle: authority.clone(),
             authority,
             leaves: vec![String::new(); 4],

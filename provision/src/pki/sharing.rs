@@ -101,12 +101,12 @@ fn own_stage(dir: &CertDir) -> Result<Option<CaStage>, PkiError> {
     Ok(stage.map(|stage| CaStage { rotation, ..stage }))
 }
 
-/// The other members' URLs, as this host's member lists them.
+/// The other members' peer URLs, as this host's member lists them.
 fn listed_urls(spec: &Spec) -> Result<Vec<HttpUrl>, MemberError> {
     let mut client = MemberClient::connect_for_probe(&MemberAddress::local(spec), MEMBER_TIMEOUT)?;
     let own = client.status()?.member_id;
     let others = client.members()?.into_iter().filter(|member| member.id != own);
-    let urls = others.flat_map(|member| [member.client_urls, member.peer_urls].concat());
+    let urls = others.flat_map(|member| member.peer_urls);
     Ok(urls.flat_map(|url| url.parse()).collect())
 }
 

@@ -18,7 +18,7 @@ use super::{
 use crate::client::{MemberAddress, MemberClient};
 use crate::clock;
 use crate::command::CommandError;
-use crate::config::{Cluster, LeafRole, Spec, TimeSpan, is_certificate_name};
+use crate::config::{CA_VALIDITY, Cluster, LeafRole, Spec, TimeSpan, is_application_name, is_certificate_name};
 use crate::desired::render::PEER_COMMON_NAME;
 
 /// Limit of names in one certificate.
@@ -101,7 +101,11 @@ impl<'a> Signing<'a> {
                 "the request has more certificates or names than a host needs",
             ));
         }
-        if !is_certificate_name(&request.host) {
+        let is_valid_name = match request.purpose {
+            Purpose::Application => is_application_name,
+            _ => is_certificate_name,
+        };
+        if !is_valid_name(&request.host) {
             return Err(CommandError::failed(format!(
                 "{:?} is not a valid host name",
                 request.host
@@ -246,6 +250,7 @@ impl<'a> Signing<'a> {
             } else {
                 endpoints
             },
+            has_short_validity: certificate.validity < CA_VALIDITY,
             ..self.grant(&authority, leaves)?
         })
     }
@@ -295,6 +300,7 @@ impl<'a> Signing<'a> {
             leaves,
             signer_proof: None,
             endpoints: Vec::new(),
+            has_short_validity: false,
             share: None,
         })
     }

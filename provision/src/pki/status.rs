@@ -211,12 +211,27 @@ fn find_problems(
     } else if let Err(why) = check_key_mode(dir, role, leaf) {
         problems.push(ProblemKind::KeyExposed.with_reason(why.to_string()));
     }
-    // An invalid bundle is reported in its own row, and expiry is checked separately, so this check ignores both.
-    if let Ok(Some(trust)) = dir.trust()
-        && let Err(why) = leaf.verify(role, &trust, leaf.clamp_to_validity(now))
-    {
-        problems.push(ProblemKind::Chain.with_reason(why.to_string()));
+
+    // `adopt` has copied the server's certificate for a peer port without TLS, and nothing uses that copy.
+    let has_peer_tls = spec.listen.peer.iter().any(HttpUrl::is_https);
+    if role == LeafRole::Peer && spec.tls.server_ca.is_some() && !has_peer_tls {
+        return problems;
     }
+
+    // An invalid ca.crt is reported in its own row, and expiry is checked separately, so this check ignores both.
+    let authorities = spec.tls.authorities_name(role);
+    let verified = dir
+        .trust_for(&spec.tls, role)
+        .map(|trust| Some(leaf.verify(role, &trust?, leaf.clamp_to_validity(now))));
+    let chain_problem = match verified {
+        Ok(Some(Ok(()))) => None,
+        Ok(Some(Err(why))) if authorities == "ca.crt" => Some(why.to_string()),
+        Ok(Some(Err(why))) => Some(format!("with the CAs in {authorities}, {why}")),
+        _ if authorities == "ca.crt" => None,
+        Ok(None) => Some(format!("{authorities} is missing")),
+        Err(error) => Some(error.with_advice()),
+    };
+    problems.extend(chain_problem.map(|why| ProblemKind::Chain.with_reason(why)));
     problems.extend(validity_problem(leaf, now));
     let names = match spec.tls.mode {
         TlsMode::ClusterCa => {

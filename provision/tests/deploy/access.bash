@@ -8,8 +8,9 @@ chain access \
     "no_old_credential_survives_the_remedy_for_a_leak clients_get_their_access" \
     "removed_client_and_host_lose_their_access clients_get_their_access"
 chain years \
-    two_years_pass_without_a_manual_step \
-    "expired_members_are_repaired two_years_pass_without_a_manual_step"
+    three_years_pass_without_a_manual_step \
+    "expired_members_are_repaired three_years_pass_without_a_manual_step" \
+    "copied_files_end_only_with_their_revocation expired_members_are_repaired"
 
 deploy_with_clients() {
     write_file_with_names
@@ -25,6 +26,11 @@ name = "web"
 read = ["/shared/"]
 write = ["/web/"]
 budget = "1MiB"
+validity = "90d"
+
+[[clients]]
+name = "copied"
+write = ["/copied/"]
 CONFIG
     install -m 0755 "$ETCD_DIR/etcdctl" "$WORK/operator/usr/bin/etcdctl"
     operate 0 "add the user web" "provision deploy cluster.toml"
@@ -158,12 +164,12 @@ removed_client_and_host_lose_their_access() {
     operate 1 "" "grep db-1 /srv/web/client.env"
 }
 
-# Gives all units, and all commands under sudo, one wall clock. Its file is a hard link, so all hosts jump at once.
+# install_clock NODE...: gives all units, and all commands under sudo, one wall clock. Its file is a hard link, so all hosts
+# jump at once.
 install_clock() {
     local node library=/usr/lib/libfaketimeMT.so.1
     CLOCK="LD_PRELOAD=$library FAKETIME_NO_CACHE=1 FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_DISABLE_SHM=1"
-    set_day 0
-    for node in operator "${NODES[@]}"; do
+    for node; do
         cp /usr/lib/*/faketime/libfaketimeMT.so.1 "$WORK/$node$library" || fail "install the Debian package libfaketime"
         ln "$WORK/clock" "$WORK/$node/etc/faketimerc"
         tr ' ' '\n' <<<"$CLOCK" >"$WORK/$node/etc/sudo.env"
@@ -193,40 +199,87 @@ wait_for_request_of_web() {
     done
 }
 
-two_years_pass_without_a_manual_step() {
+# copied_files_get WORDS: a client outside the containers, which has had these files since the first day.
+copied_files_get() {
+    local endpoints url said deadline=$((SECONDS + STATE_SECONDS)) library=(/usr/lib/*/faketime/libfaketimeMT.so.1)
+    endpoints=$(sed -n 's/^ETCDCTL_ENDPOINTS=//p' "$WORK/copied/client.env")
+    while [ "$SECONDS" -lt "$deadline" ]; do
+        for url in ${endpoints//,/ }; do
+            said=$(cd "$WORK/copied" && LD_PRELOAD=${library[0]} FAKETIME=$(cat "$WORK/clock") FAKETIME_DISABLE_SHM=1 \
+                curl --silent --show-error --noproxy '*' --max-time 10 --cacert ca.crt --cert client.crt --key client.key \
+                --connect-to "::$(address "$(grep -o 'db-.' <<<"$url")"):" "$url/v3/kv/put" --data '{"key":"L2NvcGllZC9h"}' 2>&1) || true
+            [[ "$said" != *"$1"* ]] || return 0
+        done
+    done
+    fail "the client with the first files got: $said"
+}
+
+upgrade_and_replace_a_host() {
+    dpkg-deb --raw-extract "$HOME_DIR"/holdfast_*.deb "$WORK/next"
+    { cat "$WORK/next/usr/bin/holdfast" && echo; } >"$WORK/next-server"
+    use_package next
+    operate 0 "is healthy" "$CLOCK provision deploy cluster.toml --trial 2s"
+    copied_files_get revision
+
+    reinstall db-4
+    install_clock db-4
+    delete_host db-1
+    add_host db-4
+    NODES=(db-2 db-3 db-4)
+    operate 0 "The files of kube-apiserver, web and copied have other endpoints" "$CLOCK provision deploy cluster.toml --remove db-1"
+}
+
+three_years_pass_without_a_manual_step() {
     local day node
-    install_clock
+    set_day 0
+    install_clock operator "${NODES[@]}"
     deploy_with_clients
+    cp -r "$HOME_DIR/cluster.secrets/clients/copied" "$WORK"
     cat >"$HOME_DIR/web" <<'SCRIPT'
 while . /srv/web/client.env && holdfast put /web/day "$(date +%F)" --dial-timeout=1m --command-timeout=1m; do
     sleep 0.3
 done >/root/web.log 2>&1
 SCRIPT
     on operator systemd-run --quiet --unit=web bash /root/web
-    for ((day = 20; day <= 740; day += 20)); do
+    for ((day = 20; day <= 1100; day += 20)); do
         set_day "$day"
         for node in "${NODES[@]}"; do
             run_timer "$node" holdfast-cert-renew
         done
         run_timer operator "$WEB_TIMER"
         wait_for_request_of_web
+        copied_files_get revision
     done
     on operator systemctl is-active --quiet web || fail "a request has failed: $(tail -n 3 "$HOME_DIR/web.log")"
-    wait_for "$(date -d '+740 days' +%Y)" db-2 holdfast get /web/day
+    wait_for "$(date -d '+1100 days' +%Y)" db-2 holdfast get /web/day
     on operator systemctl stop web
-    ok "$(grep -c OK "$HOME_DIR/web.log") requests in 740 days, and none has failed"
+    ok "$(grep -c OK "$HOME_DIR/web.log") requests in 1100 days, and none has failed"
+    upgrade_and_replace_a_host
+    copied_files_get revision
 }
 
 expired_members_are_repaired() {
     local node
-    set_day 800
+    set_day 1180
     wait_for "its renewal is overdue" db-2 provision status
-    set_day 900
+    set_day 1300
     for node in "${NODES[@]}"; do
         on "$node" systemctl restart --no-block holdfast
     done
     wait_for "3 of 3 voting members are healthy" db-2 provision members
     operate 0 "is healthy" "$CLOCK provision deploy cluster.toml"
     with_files /srv/web 1 "expired on" "$CLOCK holdfast get /web/day"
-    with_files cluster.secrets/clients/web 0 OK "$CLOCK holdfast put /web/day 900"
+    with_files cluster.secrets/clients/web 0 OK "$CLOCK holdfast put /web/day 1300"
+    copied_files_get revision
+}
+
+copied_files_end_only_with_their_revocation() {
+    local backup
+    on db-2 sh -c "$CLOCK provision backup create --local"
+    backup=$(on db-2 sh -c "$CLOCK date +@%s")
+    edit -z 's/\[\[clients\]\]\nname = "copied"\nwrite = [^\n]*\n//'
+    operate 0 "delete the user copied" "$CLOCK provision deploy cluster.toml --allow revoke:copied"
+    copied_files_get "permission denied"
+    operate 0 "is restored" "$CLOCK provision deploy cluster.toml --restore $backup --confirm $(cluster_name)"
+    copied_files_get "permission denied"
 }

@@ -1,7 +1,7 @@
 //! The expiry and the issuer of the certificates with which clients connect.
 //!
 //! A certificate replaces the earlier one with the same name from the same address. So a renewal shows at the next
-//! connection, while a second host that has missed it stays visible.
+//! connection, while a second host that has missed it stays visible. So does a process that keeps its connection.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -38,8 +38,16 @@ struct Seen {
     at: Instant,
     /// The common name of the last certificate's CA.
     issuer: String,
-    /// For that CA, and for others with an open connection. Each open connection holds a clone.
-    connections: BTreeMap<String, Arc<()>>,
+    /// For the last certificate, and for others with an open connection. Each open connection holds a clone.
+    connections: BTreeMap<(Validity, String), Arc<()>>,
+}
+
+impl Seen {
+    /// The validity and the issuer of the certificate that expires first.
+    fn earliest(&self) -> (Validity, &str) {
+        let first = self.connections.keys().next();
+        first.map_or((self.validity, &self.issuer), |(validity, issuer)| (*validity, issuer))
+    }
 }
 
 /// What a restart keeps of a client. The time in which the member is down does not count as idle.
@@ -68,7 +76,7 @@ impl ClientCertificates {
         let now = clock::monotonic();
         let mut clients = self.current(now);
         let mut connections = clients.remove(&client).map(|seen| seen.connections).unwrap_or_default();
-        let connection = connections.entry(issuer.clone()).or_default().clone();
+        let connection = connections.entry((validity, issuer.clone())).or_default().clone();
         clients.insert(
             client,
             Seen {
@@ -81,7 +89,7 @@ impl ClientCertificates {
         if clients.len() > CLIENTS_MAX {
             let latest = clients
                 .iter()
-                .max_by_key(|(_, seen)| seen.validity)
+                .max_by_key(|(_, seen)| seen.earliest().0)
                 .map(|(client, _)| client.clone());
             clients.remove(&latest.expect("there are clients"));
         }
@@ -93,9 +101,13 @@ impl ClientCertificates {
     pub(crate) fn issuers(&self, now: Instant) -> Vec<(Client, String, bool)> {
         let clients = self.current(now);
         let all = clients.iter().flat_map(|(client, seen)| {
-            seen.connections
-                .iter()
-                .map(|(issuer, connections)| (client.clone(), issuer.clone(), is_open(connections)))
+            let mut issuers = BTreeMap::<&String, bool>::new();
+            for ((_, issuer), connections) in &seen.connections {
+                *issuers.entry(issuer).or_default() |= is_open(connections);
+            }
+            issuers
+                .into_iter()
+                .map(|(issuer, is_open)| (client.clone(), issuer.clone(), is_open))
         });
         all.collect()
     }
@@ -104,23 +116,26 @@ impl ClientCertificates {
     pub(crate) fn earliest(&self, now: Instant) -> BTreeMap<String, (Validity, Option<IpAddr>)> {
         let mut earliest = BTreeMap::new();
         for ((name, from), seen) in self.current(now).iter() {
-            let found = (seen.validity, *from);
+            let found = (seen.earliest().0, *from);
             let entry = earliest.entry(name.clone()).or_insert(found);
             *entry = found.min(*entry);
         }
         earliest
     }
 
-    /// The last certificate of each client, in a stable order.
+    /// The certificate of each client that expires first, in a stable order.
     pub(crate) fn to_stored(&self, now: Instant) -> Vec<StoredCertificate> {
         let clients = self.current(now);
-        let mut stored = Vec::from_iter(clients.iter().map(|((name, address), seen)| StoredCertificate {
-            name: name.clone(),
-            address: *address,
-            issuer: seen.issuer.clone(),
-            not_before: seen.validity.not_before,
-            not_after: seen.validity.not_after,
-            idle_hours: (now.saturating_duration_since(seen.at).as_secs() / 3600) as u16,
+        let mut stored = Vec::from_iter(clients.iter().map(|((name, address), seen)| {
+            let (validity, issuer) = seen.earliest();
+            StoredCertificate {
+                name: name.clone(),
+                address: *address,
+                issuer: issuer.to_owned(),
+                not_before: validity.not_before,
+                not_after: validity.not_after,
+                idle_hours: (now.saturating_duration_since(seen.at).as_secs() / 3600) as u16,
+            }
         }));
         stored.sort_unstable();
         stored
@@ -131,14 +146,15 @@ impl ClientCertificates {
         let mut clients = self.current(now);
         for client in stored.iter().take(CLIENTS_MAX.saturating_sub(clients.len())) {
             let idle = Duration::from_hours(client.idle_hours.into());
+            let validity = Validity {
+                not_after: client.not_after,
+                not_before: client.not_before,
+            };
             clients.entry((client.name.clone(), client.address)).or_insert(Seen {
-                validity: Validity {
-                    not_after: client.not_after,
-                    not_before: client.not_before,
-                },
+                validity,
                 at: now.checked_sub(idle).unwrap_or(now),
                 issuer: client.issuer.clone(),
-                connections: BTreeMap::from([(client.issuer.clone(), Arc::default())]),
+                connections: BTreeMap::from([((validity, client.issuer.clone()), Arc::default())]),
             });
         }
     }
@@ -146,8 +162,9 @@ impl ClientCertificates {
     fn current(&self, now: Instant) -> MutexGuard<'_, HashMap<Client, Seen>> {
         let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         clients.retain(|_, seen| {
-            seen.connections
-                .retain(|issuer, connections| *issuer == seen.issuer || is_open(connections));
+            seen.connections.retain(|(validity, issuer), connections| {
+                (*validity == seen.validity && *issuer == seen.issuer) || is_open(connections)
+            });
             if seen.connections.values().any(is_open) {
                 seen.at = now;
             }
@@ -177,10 +194,16 @@ mod tests {
     fn name_has_the_expiry_of_the_host_that_has_not_renewed() {
         let seen = ClientCertificates::default();
         let expiry = |after| seen.earliest(clock::monotonic() + after)["app"].0.not_after;
-        let _open = record(&seen, "app", 1, 10);
+        let open = record(&seen, "app", 1, 10);
         record(&seen, "app", 2, 20);
         assert_eq!(expiry(Duration::ZERO), 10);
-        record(&seen, "app", 1, 30);
+        let _renewed = record(&seen, "app", 1, 30);
+        assert_eq!(
+            expiry(Duration::ZERO),
+            10,
+            "another process on that host still has the old one"
+        );
+        drop(open);
         assert_eq!(expiry(Duration::ZERO), 20);
         assert_eq!(
             expiry(RETENTION),

@@ -122,7 +122,10 @@ fn targets(level: LogLevel) -> Targets {
         LogLevel::Warn => (LevelFilter::WARN, LevelFilter::WARN),
         LogLevel::Error => (LevelFilter::ERROR, LevelFilter::ERROR),
     };
-    let targets = Targets::new().with_default(libraries);
+    // A failed handshake has its own line, and the other warnings of rustls are about harmless habits of clients.
+    let targets = Targets::new()
+        .with_default(libraries)
+        .with_target("rustls", LevelFilter::ERROR);
     targets.with_targets(OWN_CRATES.map(|name| (name, own)))
 }
 

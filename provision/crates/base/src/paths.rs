@@ -18,6 +18,8 @@ pub const IMAGE_LAYERS: &str = "/usr/lib/holdfast/provision.d";
 pub const FIRST_BOOT_DONE: &str = "/var/lib/provision/first-boot.done";
 /// The part of a seed that is not configuration: its token and network settings; 0600.
 pub const SEED_FILE: &str = "/var/lib/provision/seed.json";
+/// The host's full DNS name from its seed. The host's own resolver need not know it.
+pub const SEED_FQDN: &str = "/var/lib/provision/fqdn";
 /// The unit that makes a host that was started from an image a member. The unit retries until it succeeds.
 pub const FIRST_BOOT_UNIT: &str = "/etc/systemd/system/provision-first-boot.service";
 /// The message of the first boot, which is shown on the screen and after login.

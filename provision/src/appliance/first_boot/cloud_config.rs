@@ -28,6 +28,8 @@ const CLOUD_INIT_KEYS: &str = "\
 pub(crate) struct UserData {
     /// The host name, without its domain.
     pub(crate) host_name: Option<String>,
+    /// The host name with its domain, if the document has one.
+    pub(super) fqdn: Option<String>,
     /// The SSH keys of all accounts.
     pub(crate) ssh_keys: Vec<String>,
     /// Those that are meant for root.
@@ -72,6 +74,15 @@ impl UserData {
             return Err("it is not a YAML mapping".to_owned());
         }
 
+        let files = &document["write_files"];
+        if !files.is_array() && files.to_string().contains(paths::CONFIG_DIR) {
+            return Err("write_files must be a list, in which each entry begins with \"- path:\"".to_owned());
+        }
+
+        let full_names = ["fqdn", "hostname"].iter().filter_map(|key| document[key].as_str());
+        let fqdn = full_names
+            .map(|name| name.trim_end_matches('.'))
+            .find(|name| name.contains('.'));
         let name = ["hostname", "fqdn"].iter().find_map(|key| document[key].as_str());
         let host = name.and_then(|name| name.split('.').next());
         let accounts = std::iter::once(&document).chain(items(&document["users"]));
@@ -84,9 +95,10 @@ impl UserData {
             .flatten()
             .filter(|(_, value)| **value != false);
         Ok(UserData {
-            files: items(&document["write_files"]).filter_map(seed_file).collect(),
+            files: items(files).filter_map(seed_file).collect(),
             launch_index: document["launch-index"].as_u64(),
             host_name: host.filter(|host| !host.is_empty()).map(str::to_owned),
+            fqdn: fqdn.map(str::to_owned),
             ssh_keys,
             root_keys: root_keys(&document),
             keys: keys.map(|(key, _)| key.clone()).collect(),
@@ -223,6 +235,10 @@ pub(crate) fn yaml(text: &str) -> Result<Value, String> {
     serde_saphyr::from_str(text).map_err(|error| {
         // The further lines quote the text, which may have secrets.
         let message = error.to_string();
+        if message.lines().next().is_some_and(|line| line.contains("!!binary")) {
+            return "a value with the tag !!binary is not text; leave out the tag, and write encoding: gz+b64"
+                .to_owned();
+        }
         format!("it is not YAML: {}", message.lines().next().unwrap_or_default())
     })
 }
@@ -250,12 +266,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn settings_that_would_be_missed_are_an_error_with_the_cause() {
+        let path = paths::CONFIG_FILE;
+        for (files, cause) in [
+            (format!("{{ path: {path}, content: a }}"), "must be a list"),
+            (
+                format!("[{{ path: {path}, encoding: gzip, content: !!binary H4sIAAAAAAAA }}]"),
+                "gz+b64",
+            ),
+        ] {
+            let error = UserData::parse(&format!("write_files: {files}")).expect_err(cause);
+            assert!(error.contains(cause), "{error}");
+        }
+    }
+
+    #[test]
     fn parses_proxmox_and_virt_install_user_data() {
         let proxmox = "#cloud-config\nhostname: db-1\nmanage_etc_hosts: true\nfqdn: db-1.example.net\nuser: admin\nssh_authorized_keys:\n  - ssh-ed25519 AAAA a@b\nchpasswd:\n  expire: False\nusers:\n  - default\npackage_upgrade: true\n";
         let virt_install = "#cloud-config\nusers:\n  - default\n  - name: root\n    ssh-authorized-keys:\n      - ssh-ed25519 AAAA a@b\nfqdn: db-1.example.net\n";
         for text in [proxmox, virt_install] {
             let document = UserData::parse(text).expect("YAML");
             assert_eq!(document.host_name.as_deref(), Some("db-1"), "{text}");
+            assert_eq!(document.fqdn.as_deref(), Some("db-1.example.net"), "{text}");
             assert_eq!(document.ssh_keys, ["ssh-ed25519 AAAA a@b"], "{text}");
         }
         let empty = UserData::parse("#cloud-config\n").expect("an empty document");

@@ -4,6 +4,8 @@ use std::net::ToSocketAddrs;
 
 use crate::config::is_certificate_name;
 use crate::host::{HostError, Ownership, file_error, replace_file};
+use crate::paths;
+use crate::setup::first_boot_state;
 
 const FILE: &str = "/etc/hostname";
 const HOSTS_FILE: &str = "/etc/hosts";
@@ -22,6 +24,11 @@ pub(crate) fn set_host_name(name: &str) -> Result<(), HostError> {
     }
     nix::unistd::sethostname(name).map_err(|error| file_error("set the host's name to", name)(error.into()))?;
     write_host_name(name)
+}
+
+/// Keeps the seed's full name of the host for its certificates.
+pub(super) fn record_fqdn(name: Option<&str>) -> Result<(), HostError> {
+    name.map_or(Ok(()), |name| first_boot_state::write(paths::SEED_FQDN, name, 0o644))
 }
 
 /// Gives a guest that becomes an image the default name, from its next boot on.

@@ -201,6 +201,7 @@ fn apply_inputs(output: &Output) -> Result<(BootInputs, Option<SeedDocument>, Id
 
     let cluster_seed = cluster_seed?;
     let identity = identify(&inputs)?;
+    hostname::record_fqdn(inputs.seed.user_data.fqdn())?;
     for (name, text) in &identity.layers {
         write(&format!("{}/{name}", paths::CONFIG_LAYERS), text, 0o640)?;
     }

@@ -50,6 +50,13 @@ impl SeedData {
         names.rfind(|name| !name.contains(MISSING_VARIABLE))
     }
 
+    pub(super) fn fqdn(&self) -> Option<&str> {
+        self.documents
+            .iter()
+            .rev()
+            .find_map(|document| document.fqdn.as_deref())
+    }
+
     fn refuse(&mut self, label: &str, why: &str) {
         self.refusals.push(format!("{label}: {why}"));
     }

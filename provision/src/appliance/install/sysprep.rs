@@ -13,7 +13,7 @@ use crate::host::records::commands;
 use crate::host::systemd;
 use crate::host::{HostError, file_error};
 use crate::output::{Output, StepStatus};
-use crate::paths::{CLOUD_INIT, PROVISION_DIR, SERVER_UNIT};
+use crate::paths::{CLOUD_INIT, PROVISION_DIR, SEED_FQDN, SERVER_UNIT};
 use crate::setup::first_boot_state;
 
 const PHASE: &str = "sysprep";
@@ -37,7 +37,8 @@ const CLOUD_INIT_SETTINGS: [(&str, &str); 5] = [
 const HOME_ENTRIES: [&str; 4] = [".bash_history", ".cache", ".lesshst", ".ssh"];
 
 /// Files and directories to remove.
-const PATHS_TO_REMOVE: [&str; 10] = [
+const PATHS_TO_REMOVE: [&str; 11] = [
+    SEED_FQDN,
     "/var/lib/NetworkManager/secret_key",
     "/var/lib/dbus/machine-id",
     "/var/lib/systemd/credential.secret",

@@ -54,10 +54,10 @@ pub(super) fn files(spec: &Spec, measured: &Measurements) -> Finding {
 pub(super) fn chain(spec: &Spec, measured: &Measurements) -> Finding {
     let rule = CertificateCheck {
         id: CheckId::TlsChain,
-        threshold: "signed by a CA in ca.crt, with the usages of its role",
+        threshold: "signed by the CA of its role, with the usages of that role",
         kinds: &[ProblemKind::Chain],
         ok_text: "all are trusted",
-        advice: "append the intermediate certificates to the certificate file, or add the CA to ca.crt",
+        advice: "append the intermediate certificates to the certificate file, or name the file of its CA in tls.server_ca or tls.peer_ca",
     };
     rule.evaluate(spec, measured, |_| Vec::new())
 }

@@ -13,10 +13,12 @@ use crate::pki::commands::issue::Signed;
 use crate::pki::{CertificateSpec, PkiInventory, RevokedUsers, common_name};
 
 /// The certificates that [`Credentials::update`] has issued.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Issued {
     pub(crate) for_operator: bool,
     pub(crate) for_applications: usize,
+    /// The applications whose copies of their files no longer match the cluster.
+    pub(crate) outdated: Vec<String>,
 }
 
 pub(crate) struct Credentials<'a> {
@@ -100,6 +102,7 @@ impl<'a> Credentials<'a> {
         let mut issued = Issued {
             for_operator: self.is_operator_due(),
             for_applications: 0,
+            outdated: self.files().outdated(),
         };
         if issued.for_operator {
             let signed = self.sign(vec![CertificateSpec {

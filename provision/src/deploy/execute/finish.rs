@@ -3,6 +3,7 @@
 use provision_base::text::align_columns;
 
 use super::credentials::{Credentials, Issued};
+use crate::applications::files::copy_advice;
 use crate::client::parallel_map;
 use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
@@ -149,7 +150,16 @@ pub(crate) fn save_secrets(
         context.warn("cluster", &text);
     }
     secrets.save_cluster_id(id)?;
-    let issued = Credentials::new(context, hosts, signer).map_or(Ok(Issued::default()), |it| it.update())?;
+    let mut issued = Credentials::new(context, hosts, signer).map_or(Ok(Issued::default()), |it| it.update())?;
+
+    // This machine may lack the applications' earlier files, but the signer had their endpoints when it was observed.
+    if let Some(given) = signer.map(|host| &host.state.pki.applications)
+        && given.endpoints != file.endpoints()
+    {
+        let names = file.clients.iter().map(|client| client.name.clone());
+        let is_outdated = |name: &String| given.validities.contains_key(name) || issued.outdated.contains(name);
+        issued.outdated = names.filter(is_outdated).collect();
+    }
     secrets.save_client_env(&file.endpoints(), file.tls.mode == TlsMode::ClusterCa)?;
     Ok(issued)
 }
@@ -174,7 +184,7 @@ fn test_bucket(host: &Host) -> Result<(), CommandError> {
 }
 
 /// Prints the members of a cluster that matches its file, and whether it works.
-pub(crate) fn show_result(context: &Context<'_>, hosts: &[Host], issued: Issued) -> Exit {
+pub(crate) fn show_result(context: &Context<'_>, hosts: &[Host], issued: &Issued) -> Exit {
     let Context { secrets, output, .. } = context;
     let (cluster_id, changes, elapsed) = (cluster_id(hosts), context.changes(), context.start_time.elapsed());
     let name = &context.file.name;
@@ -183,6 +193,9 @@ pub(crate) fn show_result(context: &Context<'_>, hosts: &[Host], issued: Issued)
         output.error(&error.to_string());
     }
     let members = show_members(hosts, output);
+    if let Some(advice) = copy_advice(&issued.outdated, &secrets.applications_path()) {
+        output.line(&advice);
+    }
 
     // The run has just dealt with the members, the file and the first backup, and reports below what it has left out.
     let mut diagnosis = situation::of_hosts(context, hosts).diagnose();
@@ -242,8 +255,12 @@ pub(crate) fn show_result(context: &Context<'_>, hosts: &[Host], issued: Issued)
         "Clients: {}; holdfast put hello world",
         shell_command![".", client_env.display()]
     ));
-    if issued.for_applications > 0 {
-        output.line("Unless an application already renews its certificate with this CA, copy its directory to its host, and run there: provision pki renew-client DIR --install");
+    if issued.for_applications > issued.outdated.len() {
+        let dir = secrets.applications_path();
+        output.line(&format!(
+            "To connect an application, copy its directory in {} to its host.",
+            dir.display()
+        ));
     }
     if context.file.tls.mode == TlsMode::Files {
         output.line("Also set ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY to files from your CA.");

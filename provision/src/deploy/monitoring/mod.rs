@@ -153,7 +153,15 @@ fn member_target(host: &HostEntry) -> Target {
     let listeners = host.spec.listen.metrics.iter();
     let reachable = listeners.filter(|url| !url.is_loopback() || *url.host() == host.address);
     let url = reachable.min_by_key(|url| url.is_https()).cloned().unwrap_or_else(|| {
-        let client = host.client_url();
+        // The cluster's CA names the host's own address too, and what it advertises may be a balancer.
+        let listener = host
+            .spec
+            .listen
+            .client
+            .iter()
+            .find(|url| url.is_wildcard() && url.is_https());
+        let own = listener.filter(|_| host.spec.tls.mode == TlsMode::ClusterCa);
+        let client = own.cloned().unwrap_or_else(|| host.client_url());
         host.spec.client_http_url(&client).unwrap_or(client)
     });
     let address = if url.is_wildcard() || url.is_loopback() {

@@ -338,7 +338,10 @@ pub(super) fn keep_only_copy(plan: &mut Plan<'_>, hosts: &[Host], leaving: &[&Cl
         let address = Some(url.with_port(SIGNER_PORT).authority());
         hosts.iter().any(|host| host.state.pki.signer == address)
     };
-    let has_ca = |member: &ClusterMember| member.client_urls.iter().flat_map(|url| url.parse()).any(is_signer);
+    let has_ca = |member: &ClusterMember| {
+        let urls = member.client_urls.iter().chain(&member.peer_urls);
+        urls.flat_map(|url| url.parse()).any(is_signer)
+    };
     if let Some(member) = leaving.iter().find(|member| has_ca(member)) {
         plan.refusals.push(format!(
             "{}: its host has the only copy of the CA; keep it in the file for one more deployment, which gives the \

@@ -6,7 +6,7 @@ use provision_base::schema;
 use super::quote::HostNamedText;
 use crate::config::{
     AbsolutePath, AdvertisedUrl, Cluster, Compaction, DataDisk, HttpUrl, LeafRole, NodeName, Profile, Spec, StartMode,
-    Tls, TlsMode,
+    TlsMode,
 };
 use crate::desired::state::{DesiredDir, DesiredUnit, RenderError};
 
@@ -333,7 +333,7 @@ pub(in crate::desired) fn environment(spec: &Spec) -> Result<String, RenderError
             dir: spec.tls.dir.as_str(),
             client_auth: spec.tls.client_auth,
             names_users: spec.tls.names_users,
-            peer_authorities: spec.tls.peer_authorities().to_string(),
+            peer_authorities: spec.tls.authorities(LeafRole::Peer).to_string(),
             peer_common_name: (spec.tls.mode == TlsMode::ClusterCa).then_some(PEER_COMMON_NAME),
         }),
         flags: spec
@@ -352,7 +352,7 @@ pub(in crate::desired) fn client_environment(spec: &Spec) -> Result<String, Rend
     let client_auth = tls.filter(|tls| tls.client_auth);
     let template = ClientEnvironment {
         endpoint,
-        ca_file: tls.map(Tls::ca_file),
+        ca_file: tls.map(|tls| tls.authorities(LeafRole::Server)),
         pair: client_auth.map(|tls| (tls.certificate(LeafRole::Client), tls.key(LeafRole::Client))),
         data_dir: spec.data_dir.as_str(),
         wal_dir: spec.wal_dir.as_ref().map(|dir| dir.as_str()),

@@ -143,7 +143,9 @@ impl Situation {
     /// The cause, the effect and the remedy for a client's certificate that needs attention.
     fn client_certificate(&self, observation: &Observation, validity: Validity) -> (&str, &str, Remedy) {
         if observation.unix_seconds.cast_signed() <= validity.not_after {
-            let renew = self.check_again_after("renew it on the client's host, with provision pki renew-client");
+            let renew = self.check_again_after(
+                "renew it on the client's host with provision pki renew-client, and restart the client",
+            );
             let issue = "if that command does not manage the certificate, issue a new one";
             return (
                 "a client uses a certificate that expires",

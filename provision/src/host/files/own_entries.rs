@@ -23,7 +23,7 @@ const WAL: &str = "????????????????-????????????????.wal ????????????????-??????
                    wal.removed-* removed-????????T??????Z restored *restoring*";
 const BACKUPS: &str = "holdfast-????????T??????Z-r* log ahead trial*.scratch before-recovery-* before-upgrade-from-* \
                        given-up-*.db unfreed-* displaced.json .*.provision-new";
-const CERTIFICATES: &str = "ca.crt peer-ca.crt server.crt server.key peer.crt peer.key client.crt client.key \
+const CERTIFICATES: &str = "ca.crt peer-ca.crt server-ca.crt server.crt server.key peer.crt peer.key client.crt client.key \
                             metrics.crt metrics.key *.crt.new *.key.new authority signer.json clock.json sealed-ca.json .*.provision-new";
 const APPLICATION: &str = "holdfast-client.json client.env ca.crt client.crt client.key reload-pending etcd \
                            apiserver-etcd-client.crt apiserver-etcd-client.key kubeadm-etcd.yaml .gitignore \

@@ -35,6 +35,11 @@ pub(crate) fn network_addresses() -> Result<Vec<IpAddr>, HostError> {
     Ok(all.filter(|address| !is_local(address)).collect())
 }
 
+/// Those that other hosts can use, and that do not move between hosts.
+pub(crate) fn fixed_addresses() -> Result<Vec<IpAddr>, HostError> {
+    dialer::fixed_addresses().map_err(file_error("list", "the host's addresses"))
+}
+
 /// Binding a socket also works in the sandbox of a unit, which may not list the interfaces.
 pub(crate) fn missing_address(url: &HttpUrl) -> Option<IpAddr> {
     let Host::Ip(address) = *url.host() else {

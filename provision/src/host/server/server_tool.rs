@@ -572,7 +572,9 @@ fn parse_json<T: DeserializeOwned>(command: &str, printed: String) -> Result<T, 
 }
 
 fn connection_flags(member: &MemberAddress) -> Vec<OsString> {
-    let mut flags = vec!["--endpoints".into(), member.url.to_string().into()];
+    // The tools verify the name in their endpoint.
+    let url = member.advertised.first().unwrap_or(&member.url);
+    let mut flags = vec!["--endpoints".into(), url.to_string().into()];
     if let Some(tls) = &member.tls {
         flags.extend(["--cacert".into(), (&tls.ca_file).into()]);
         if let Some((certificate, key)) = &tls.pair {

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::common::PHASE;
 use crate::command::CommandError;
-use crate::config::is_certificate_name;
+use crate::config::is_application_name;
 use crate::exit_code::Exit;
 use crate::host::records::state::Sha256Hex;
 use crate::host::systemd;
@@ -17,9 +17,6 @@ use crate::output::{Output, StepStatus};
 use crate::pki::results::ClientRenewal;
 use crate::pki::{ApplicationDir, PkiError};
 use crate::{clock, paths};
-
-/// For this long, each run shows a new certificate to the members, in case one was unreachable.
-const NEW_FOR_SECONDS: i64 = 24 * 3600;
 
 #[derive(Debug, Args)]
 pub(crate) struct RenewClientArguments {
@@ -52,17 +49,20 @@ struct TimerUnit;
 pub(super) fn run(arguments: &RenewClientArguments, output: &Output) -> Result<Exit, CommandError> {
     let mut dir = ApplicationDir::open(&arguments.dir)?;
     let now = clock::unix_seconds();
-    let renews = arguments.now || dir.is_due(&dir.leaf()?, now);
     if let Some(unit) = arguments.reload.as_ref().filter(|_| arguments.install) {
         // A mistyped name must not wait for the first renewal to show.
         systemctl(&["cat", "--", unit])?;
     }
+
+    let renews = arguments.now || dir.is_due(&dir.leaf()?, now) || dir.update(false, now)?;
     // A later run repeats a reload that has failed or was interrupted.
     let pending = dir.path().join("reload-pending");
     if renews && arguments.reload.is_some() {
         replace_file(&pending, b"", Ownership::current_user(0o600))?;
     }
-    dir.update(renews, now)?;
+    if renews {
+        dir.update(true, now)?;
+    }
     let leaf = dir.leaf()?;
     let text = format!(
         "the certificate of {} is valid until {}",
@@ -79,9 +79,6 @@ pub(super) fn run(arguments: &RenewClientArguments, output: &Output) -> Result<E
         systemctl(&["try-reload-or-restart", "--", unit])?;
         std::fs::remove_file(&pending).map_err(file_error("remove", pending.display()))?;
     }
-    if now.cast_signed() - leaf.not_before < NEW_FOR_SECONDS {
-        dir.connect_to_members();
-    }
     if arguments.install {
         let timer = install_timer(&dir, arguments.reload.as_deref())?;
         output.log(StepStatus::Changed, PHASE, &format!("{timer} renews it"), json!({}));
@@ -96,7 +93,7 @@ pub(super) fn run(arguments: &RenewClientArguments, output: &Output) -> Result<E
 /// Returns the timer's name.
 fn install_timer(dir: &ApplicationDir, reload: Option<&str>) -> Result<String, CommandError> {
     let name = &dir.settings.name;
-    if !is_certificate_name(name) {
+    if !is_application_name(name) {
         return Err(CommandError::usage(format!("{name:?} is not the name of a client")));
     }
     let program = std::env::current_exe().map_err(file_error("find", "this program"))?;
@@ -108,6 +105,8 @@ fn install_timer(dir: &ApplicationDir, reload: Option<&str>) -> Result<String, C
     // One host may have several copies for the same client.
     let path = std::fs::canonicalize(dir.path()).map_err(file_error("find", dir.path().display()))?;
     let hash = Sha256Hex::of(path.as_os_str().as_encoded_bytes());
+    // With an @, it would be the instance of a template.
+    let name = name.replace('@', "_");
     let unit = |kind: &str| format!("holdfast-client-renew-{name}-{}.{kind}", &hash.as_str()[..6]);
     for (kind, text) in [("service", service.render()), ("timer", TimerUnit.render())] {
         let text =

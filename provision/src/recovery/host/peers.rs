@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::client::contact::own_peer;
 use crate::client::net::{NoResponse, Reason};
-use crate::client::{PeerListing, PeerMember, ProbeResult, client_urls, parallel_map, peer_address, probe_peer};
+use crate::client::{PeerListing, PeerMember, ProbeResult, parallel_map, peer_address, probe_peer};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{ClusterId, HttpUrl, MEMBERS_MAX, MemberId, Spec, quorum};
 use crate::diagnosis::{ObservedPeer, observation, observe_peer};
@@ -196,7 +196,7 @@ fn state_at(spec: &Spec, url: &str) -> (PeerState, Vec<PeerMember>) {
 fn state_of_running(url: &str, listing: &PeerListing, client: Result<observation::Response, NoResponse>) -> PeerState {
     let cluster = listing.cluster_id;
     let has_served =
-        |member: &PeerMember| member.peer_urls.iter().any(|own| own == url) && !client_urls(member).is_empty();
+        |member: &PeerMember| member.peer_urls.iter().any(|own| own == url) && !member.client_urls.is_empty();
     match client.map(|response| response.status) {
         _ if listing.members.is_empty() => PeerState::Starting { cluster },
         Ok(status) => match status.leader_id {

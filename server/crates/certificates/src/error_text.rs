@@ -58,6 +58,9 @@ fn describe_tls_error(error: &rustls::Error) -> String {
         rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             "tls: first record does not look like a TLS handshake".to_owned()
         }
+        rustls::Error::PeerMisbehaved(rustls::PeerMisbehaved::ServerNameMustContainOneHostName) => {
+            "tls: the client's server name (SNI) is no host name; it must have neither a port nor brackets".to_owned()
+        }
         other => format!("tls: {other}"),
     }
 }

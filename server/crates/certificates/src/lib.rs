@@ -30,16 +30,16 @@ pub use revocation::RevokedSerials;
 pub use trust_store::TrustStore;
 pub use verifier::{CertUsage, CertVerifier};
 
-/// The TLS configuration of a client with these trusted CAs and, if set, a client certificate and its key.
+/// The TLS configuration of a client with this verifier of the server and, if set, a client certificate and its key.
 pub fn client_config(
-    trust_store: TrustStore,
+    verifier: impl Into<CertVerifier>,
     client_identity: Option<(&Path, &Path)>,
 ) -> Result<Arc<ClientConfig>, FileError> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("the provider supports all default versions")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(CertVerifier::new(trust_store)));
+        .with_custom_certificate_verifier(Arc::new(verifier.into()));
     Ok(Arc::new(match client_identity {
         Some((certificate, key)) => builder.with_client_cert_resolver(load_key_pair(certificate, key)?),
         None => builder.with_no_client_auth(),

@@ -43,6 +43,7 @@ pub struct CertVerifier {
     root_hints: Vec<DistinguishedName>,
     revoked: RevokedSerials,
     algorithms: WebPkiSupportedAlgorithms,
+    aliases: Vec<ServerName<'static>>,
 }
 
 /// The role of the owner of a certificate.
@@ -66,6 +67,7 @@ impl CertVerifier {
             trust_store,
             revoked: RevokedSerials::default(),
             algorithms: provider().signature_verification_algorithms,
+            aliases: Vec::new(),
         }
     }
 
@@ -73,6 +75,12 @@ impl CertVerifier {
     #[must_use]
     pub fn with_revoked(self, revoked: RevokedSerials) -> CertVerifier {
         CertVerifier { revoked, ..self }
+    }
+
+    /// Makes the verifier accept a server's certificate for one of these names too, whichever name was dialled.
+    #[must_use]
+    pub fn with_aliases(self, aliases: Vec<ServerName<'static>>) -> CertVerifier {
+        CertVerifier { aliases, ..self }
     }
 
     /// Verifies a certificate with its `intermediates` for `usage` and `time`, and for `name` if it is set.
@@ -160,6 +168,12 @@ fn parse_leaf(end_entity: &CertificateDer<'_>) -> Result<LeafCertificate, rustls
     LeafCertificate::parse(end_entity).map_err(|_| to_rustls_error(webpki::Error::BadDer))
 }
 
+impl From<TrustStore> for CertVerifier {
+    fn from(trust_store: TrustStore) -> CertVerifier {
+        CertVerifier::new(trust_store)
+    }
+}
+
 impl ClientCertVerifier for CertVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &self.root_hints
@@ -210,9 +224,12 @@ impl ServerCertVerifier for CertVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let usage = CertUsage::Server;
-        let result = self.verify(end_entity, intermediates, usage, Some(name), now);
-        result.map_err(to_rustls_error)?;
+        let verify = |name| self.verify(end_entity, intermediates, CertUsage::Server, Some(name), now);
+        if let Err(error) = verify(name)
+            && !self.aliases.iter().any(|alias| verify(alias).is_ok())
+        {
+            return Err(to_rustls_error(error));
+        }
         Ok(ServerCertVerified::assertion())
     }
 

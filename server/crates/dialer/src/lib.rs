@@ -25,7 +25,7 @@ use tokio_rustls::client::TlsStream;
 
 pub use connector::{Connector, Stream};
 pub use error::{ConnectError, Stage};
-pub use primary_address::{has_default_route, primary_address};
+pub use primary_address::{fixed_addresses, has_default_route, primary_address};
 pub use resolver::lookup;
 
 /// How long [`Attempt::after_lookup`] waits. By default, each of up to three nameservers gets five seconds.

@@ -1,6 +1,7 @@
 //! Chooses the address at which other hosts reach this host. The server advertises it, the certificate must have it,
 //! and the files of applications name it.
 
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
@@ -52,8 +53,33 @@ enum Relation {
 ///
 /// Returns `None` if there is none, or if the process may not list the interfaces, which needs `AF_NETLINK`.
 pub fn primary_address() -> Option<IpAddr> {
-    let assigned = assigned_addresses()?;
+    let assigned = assigned_addresses().ok()?;
     choose(&assigned, &source_addresses(&assigned))
+}
+
+/// The [`primary_address`], and the further addresses that others can use, except those that may move or expire.
+pub fn fixed_addresses() -> io::Result<Vec<IpAddr>> {
+    let assigned = assigned_addresses()?;
+    Ok(fixed(&assigned, choose(&assigned, &source_addresses(&assigned))))
+}
+
+fn fixed(assigned: &[Assigned], primary: Option<IpAddr>) -> Vec<IpAddr> {
+    let is_fixed = |&(position, address): &(usize, &Assigned)| {
+        let is_neighbour = |other: &Assigned| {
+            let is_same_link = other.interface == address.interface && other.ip.is_ipv4() == address.ip.is_ipv4();
+            !other.has_full_prefix() && !other.needs_zone() && (is_same_link || other.subnet_contains(address.ip))
+        };
+
+        // keepalived and kube-vip add a single address beside the host's own, or on the loopback interface.
+        let is_added = address.has_full_prefix() && assigned.iter().any(is_neighbour);
+        // Pacemaker adds one with the subnet's prefix, which the kernel lists after the primary one.
+        let has_subnet = |other: &Assigned| other.interface == address.interface && other.subnet_contains(address.ip);
+        let is_secondary = address.ip.is_ipv4() && assigned[..position].iter().any(has_subnet);
+        let is_local = address.interface == "lo" || address.needs_zone();
+        Some(address.ip) == primary || !(is_local || address.is_transient || is_added || is_secondary)
+    };
+    let fixed = assigned.iter().enumerate().filter(is_fixed);
+    fixed.map(|(_, address)| address.ip).collect()
 }
 
 /// Whether the host has a default route, for IPv4 or IPv6.
@@ -62,12 +88,12 @@ pub fn has_default_route() -> bool {
     !source_addresses(&assigned_addresses().unwrap_or_default()).is_empty()
 }
 
-fn assigned_addresses() -> Option<Vec<Assigned>> {
+fn assigned_addresses() -> io::Result<Vec<Assigned>> {
     // A host without IPv6 has no such table.
     let transient = transient_addresses(&std::fs::read_to_string(IPV6_TABLE).unwrap_or_default());
-    let interfaces = getifaddrs().ok()?;
+    let interfaces = getifaddrs()?;
     let assigned = interfaces.filter_map(|found| Assigned::parse(&found, &transient));
-    Some(assigned.collect())
+    Ok(assigned.collect())
 }
 
 /// For each family, an address outside the host's subnets. The route to a subnet would take precedence over the default route.
@@ -150,8 +176,11 @@ impl Assigned {
         let is_network_id = |id: &str| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
         let is_on_local_bridge = LOCAL_BRIDGES.iter().any(|name| self.interface.starts_with(name))
             || self.interface.strip_prefix("br-").is_some_and(is_network_id);
-        let needs_zone = matches!(self.ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
-        !(self.ip.is_loopback() || self.is_transient || is_on_local_bridge || needs_zone)
+        !(self.ip.is_loopback() || self.is_transient || is_on_local_bridge || self.needs_zone())
+    }
+
+    fn needs_zone(&self) -> bool {
+        matches!(self.ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
     }
 
     fn has_full_prefix(&self) -> bool {
@@ -241,6 +270,35 @@ mod tests {
             probed("e0 192.0.2.10/24, e1 198.51.100.7/24, e1 2001:db8::1/32"),
             ["203.0.113.1", "3fff:fff:ffff::1"]
         );
+    }
+
+    #[test]
+    fn addresses_that_move_between_hosts_are_not_fixed() {
+        let is_fixed = |further: &str| {
+            let assigned = parse_assigned(&format!("e0 10.0.0.1/24, e0 fe80::1/64, {further}"));
+            let fixed = fixed(&assigned, choose(&assigned, &[]));
+            assert_eq!(fixed[0].to_string(), "10.0.0.1");
+            fixed.len() == 2
+        };
+        for own in [
+            "e1 10.1.0.1/24",
+            "e0 10.1.0.1/24",
+            "wg0 10.9.0.1/32",
+            "e0 fd00::1/64",
+            "e0 fd00::1/128",
+        ] {
+            assert!(is_fixed(own), "{own}");
+        }
+        let floating = [
+            "e0 10.0.0.9/32",
+            "e0 10.0.0.9/24",
+            "e0 10.7.0.9/32",
+            "vrrp 10.0.0.9/32",
+            "lo 10.7.0.9/32",
+        ];
+        for floating in floating.into_iter().chain(["e0 fd00::9/64 transient"]) {
+            assert!(!is_fixed(floating), "{floating}");
+        }
     }
 
     #[test]

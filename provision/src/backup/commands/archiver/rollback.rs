@@ -6,7 +6,7 @@ use crate::backup::catalog::clone_check;
 use crate::backup::making::source;
 use crate::backup::stored::BackupError;
 use crate::backup::stored::archive::{EntryChecksum, Segment, SegmentChain};
-use crate::client::{MemberAddress, client_urls};
+use crate::client::member_addresses;
 
 impl ArchiveSession<'_, '_> {
     fn last_change(&self, head: Segment) -> Result<Option<Segment>, BackupError> {
@@ -27,8 +27,8 @@ impl ArchiveSession<'_, '_> {
             .rfind(|term| term.from <= head.end().0)
             .map(|term| term.last);
 
-        let denies = |url| {
-            let mut other = source::connect(&MemberAddress::new(spec, url))?;
+        let denies = |address| {
+            let mut other = source::connect(&address)?;
             self.check_incarnation(other.position()?.incarnation.unwrap_or(NO_INCARNATION))?;
             if let Some(change) = change
                 && !clone_check::has_entry(&mut other, change)?
@@ -46,8 +46,8 @@ impl ArchiveSession<'_, '_> {
         // A member that is down or runs etcd has no evidence.
         let others = members.into_iter().filter(|other| other.id != own);
         Ok(others
-            .flat_map(|other| client_urls(&other))
-            .any(|url| denies(url).unwrap_or(false)))
+            .flat_map(|other| member_addresses(spec, &other))
+            .any(|address| denies(address).unwrap_or(false)))
     }
 
     /// Whether the member has the last entry that changes the store in the chain up to `head`.

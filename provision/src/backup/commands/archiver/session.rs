@@ -15,7 +15,7 @@ use crate::backup::pruning::space_after;
 use crate::backup::stored::archive::{self, ArchiveStore, EntryChecksum, IDLE_INTERVAL, Segment, SegmentChain};
 use crate::backup::stored::store::StoreError;
 use crate::backup::stored::{BackupError, BackupMeta, BaseBackup, LogIndex, UnixTime};
-use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError, client_urls};
+use crate::client::{LogPosition, MemberAddress, MemberClient, MemberError, member_addresses};
 use crate::clock;
 use crate::command::CommandError;
 use crate::output::StepStatus;
@@ -191,9 +191,9 @@ impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
         let spec = &self.archiver.configuration.spec;
         let (own, applied) = (self.member.status()?.member_id, self.member.position()?.applied_index);
         let others = self.member.members()?.into_iter().filter(|it| it.id != own);
-        for url in others.flat_map(|other| client_urls(&other)) {
-            let fill = || {
-                let mut source = source::connect(&MemberAddress::new(spec, url))?;
+        for address in others.flat_map(|other| member_addresses(spec, &other)) {
+            let mut fill = || {
+                let mut source = source::connect(&address)?;
                 let head = writer.head();
                 let mut log = source.log(head.last.0, EntryChecksum::encode(head.entry_checksum))?;
                 let deadline = clock::now() + MESSAGE_TIMEOUT;
