@@ -24,7 +24,7 @@ use crate::host::maintenance::last_run::archive_state;
 use crate::host::maintenance::runs::last_runs;
 use crate::host::records::commands::CommandRecord;
 use crate::host::records::state::Sha256Hex;
-use crate::host::records::{last_start, state_file};
+use crate::host::records::state_file;
 use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
 use crate::invocation::prepare::{Configuration, WhenMissing, configuration};
 use crate::paths;
@@ -123,7 +123,8 @@ fn read_record(host: &FrozenHost, spec: &Spec, name: &str, file: &Path) {
     match name {
         "state.json" => assert_complete(file, recorded_state(&RealHost::open(Some(&host.0)).expect("a tree"))),
         "commands.json" => assert_complete(file, state_file::read::<Vec<CommandRecord>>(file)),
-        "last-start.json" => assert_complete(file, state_file::read::<last_start::Record>(file)),
+        // Only 0.6.0 has compared the unit with it.
+        "last-start.json" => {}
         "deployments.json" => assert_complete(file, state_file::read::<History>(&host.path(history::PATH))),
         "maintenance/ancestor.json" => assert_complete(file, state_file::read::<Ancestor>(file)),
         "maintenance/archive.json" => assert_complete(file, archive_state(&host.path(paths::ARCHIVE_STATE))),

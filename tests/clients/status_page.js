@@ -1,5 +1,7 @@
 // Uses the status page in a browser: status_page.js URL [USER:PASSWORD]
 // or, to stop the members of a cluster of three, the page's own first: status_page.js URL --faults NAME=PID...
+// or, with the keys that tests/it/status_page.rs writes for it: status_page.js URL --odd-keys
+// or, to sign in and then stop two members of three: status_page.js URL --session PID...
 // or, to wait for a headline: status_page.js URL --headline TEXT
 const assert = require('assert');
 const { existsSync } = require('fs');
@@ -41,6 +43,59 @@ async function headline(page) {
   await says(page, 'state', process.argv.at(-1));
 }
 
+async function look(page, key, answer) {
+  await page.fill('#key', key);
+  await page.click('#look-up button');
+  await says(page, 'about', answer);
+  return (await cells(page, 'versions')).map((row) => row.split('\t').at(-1));
+}
+
+async function oddKeys(page) {
+  await page.goto(`${url}/status#${encodeURIComponent('/app/')}`);
+  await says(page, 'sizes', /^These sizes are from 20\S+ \S+ UTC\.$/);
+  await says(page, 'about', 'Keys with this prefix');
+  assert.match((await cells(page, 'below'))[0], /^\/app\/sessions\/\t/);
+  await page.waitForFunction(() => document.getElementById('history').getBoundingClientRect().top < innerHeight / 2);
+  await page.click('#keys button:text("22 more")');
+  await says(page, 'keys', '/app/sessions/1');
+
+  await look(page, '/odd/', 'Keys with this prefix');
+  await says(page, 'keys', '/odd/bin');
+  const names = await page.locator('#keys a').allTextContents();
+  assert.deepStrictEqual(names.slice(0, 2), ['/odd/bin\\xfd\\xfc', '/odd/bin\\xff\\xfe']);
+  await page.click('#keys li:nth-child(3) a');
+  await says(page, 'versions', 'of the long key');
+  assert.deepStrictEqual(await look(page, names[1], '2 changes'), ['{"apiVersion":"v1","kind":"Config"}', 'caf\\xe9']);
+
+  await look(page, '/long', '1 change');
+  await page.click('#versions summary');
+  await says(page, 'versions', /xxxEND$/);
+
+  await look(page, '/gone/', 'All keys with this prefix are deleted');
+  assert.deepStrictEqual(await page.locator('#keys a').allTextContents(), ['/gone/a']);
+}
+
+async function session(page) {
+  const signIn = async () => {
+    await page.fill('#user', 'root');
+    await page.fill('#password', 'secret');
+    await page.click('#sign-in button');
+  };
+  await page.goto(`${url}/status`);
+  await signIn();
+  await says(page, 'session', 'Signed in as root');
+  await says(page, 'state', 'All is well.');
+  await page.click('#sign-out');
+  await says(page, 'state', 'Sign in to continue.');
+  assert(!await page.isVisible('#content'));
+
+  processes.forEach((pid) => process.kill(Number(pid), 'SIGSTOP'));
+  await says(page, 'state', 'There is no leader.');
+  await signIn();
+  processes.forEach((pid) => process.kill(Number(pid), 'SIGCONT'));
+  await says(page, 'state', 'Sign in to continue.');
+}
+
 async function tour(page) {
   const rows = (id) => cells(page, id);
 
@@ -66,19 +121,13 @@ async function tour(page) {
   const app = (await rows('prefixes')).find((row) => row.startsWith('/app/'));
   assert.match(app, /^\/app\/\t19 B\t43 B\t1\t5$/);
 
-  const look = async (key, answer) => {
-    await page.fill('#key', key);
-    await page.click('#look-up button');
-    await says(page, 'about', answer);
-    return (await rows('versions')).map((row) => row.split('\t').at(-1));
-  };
-  assert.deepStrictEqual(await look('/app/config', '3 changes'), ['<b>2</b>', '1', '0']);
-  assert.deepStrictEqual(await look('/never', '0 changes'), []);
+  assert.deepStrictEqual(await look(page, '/app/config', '3 changes'), ['<b>2</b>', '1', '0']);
+  assert.deepStrictEqual(await look(page, '/never', 'No such key'), []);
   const compacted = '2 changes; versions replaced before revision 3 were compacted';
-  assert.deepStrictEqual(await look('/app/gone', compacted), ['key deleted', 'x']);
-  assert.deepStrictEqual(await look('often', 'The newest 100 of 120 changes'), [...Array(100).keys()].map((n) => `${119 - n}`));
+  assert.deepStrictEqual(await look(page, '/app/gone', compacted), ['key deleted', 'x']);
+  assert.deepStrictEqual(await look(page, 'often', 'The newest 100 of 120 changes'), [...Array(100).keys()].map((n) => `${119 - n}`));
   if (user) {
-    await look('mine', '1 change');
+    await look(page, 'mine', '1 change');
     assert.match((await rows('versions'))[0], /^20\S+ \S+ by root\t/);
   }
   await page.click('#prefixes a:text-is("/app/")');
@@ -87,7 +136,7 @@ async function tour(page) {
   await page.click('#keys a');
   await says(page, 'about', '3 changes');
   await page.evaluate(() => { location.hash = '#/a/100%/k'; });
-  await says(page, 'about', '0 changes');
+  await says(page, 'about', 'No such key');
   assert.strictEqual(await page.inputValue('#key'), '/a/100%/k');
   await says(page, 'space', 'of 2.0 GiB in use');
   assert.match(await page.textContent('#space'), /Too little has been observed|the quota/);
@@ -108,7 +157,7 @@ async function main() {
   page.on('request', (request) => {
     if (new URL(request.url()).hostname !== '127.0.0.1') problems.push(`asks ${request.url()}`);
   });
-  const scenario = { '--faults': faults, '--headline': headline }[user] ?? tour;
+  const scenario = { '--faults': faults, '--headline': headline, '--odd-keys': oddKeys, '--session': session }[user] ?? tour;
   await scenario(page);
   assert.deepStrictEqual(problems, []);
   await browser.close();

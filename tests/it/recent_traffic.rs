@@ -12,7 +12,9 @@ use holdfast_tests::requests::get;
 use holdfast_tests::watch_session::{WatchSession, watch};
 use nix::sys::signal::Signal;
 use prerequisites::require;
-use proto::etcdserverpb::RangeRequest;
+use proto::authpb::UserAddOptions;
+use proto::etcdserverpb::auth_client::AuthClient;
+use proto::etcdserverpb::{AuthUserAddRequest, RangeRequest};
 use proto::holdfastpb::ConditionsResponse;
 use tonic::Status;
 
@@ -72,6 +74,55 @@ async fn time_in_which_the_server_does_not_run_is_reported() {
     tokio::time::sleep(Duration::from_secs(2)).await;
     member.signal(Signal::SIGCONT);
     wait_for(&client, |reported| reported.traffic[0].paused_millis >= 1000).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl and openssl"]
+async fn denials_and_rejected_certificates_are_reported() {
+    require!("curl", "openssl");
+    let (files, server) = crate::client_certificates::start().await;
+    let connect = |name: &str, ca: &str| {
+        files.issue(name, ca, name);
+        let [ca, certificate, key] =
+            ["ca.crt", &format!("{name}.crt"), &format!("{name}.key")].map(|it| files.path(it));
+        let trust = TrustStore::from_file(Path::new(&ca)).expect("a CA");
+        let config = certificates::client_config(trust, Some((Path::new(&certificate), Path::new(&key))));
+        Client::with_tls(&server.url, CALL_TIMEOUT, Some(config.expect("valid files")))
+    };
+    let (root, web) = (connect("root", "ca"), connect("web", "ca"));
+    retry(async || root.enable_auth().await).await;
+    let add = AuthUserAddRequest {
+        name: "web".into(),
+        options: Some(UserAddOptions { no_password: true }),
+        ..AuthUserAddRequest::default()
+    };
+    AuthClient::new(root.channel.clone())
+        .user_add(add)
+        .await
+        .expect("a user");
+    let last = async |name: &str| {
+        let of_name = |reported: &ConditionsResponse| reported.refused.iter().find(|it| it.name == name).cloned();
+        let refused = of_name(&wait_for(&root, |reported| of_name(reported).is_some()).await);
+        refused.map(|it| (it.count, it.last)).expect("reported")
+    };
+
+    web.put("/a\n", "secret").await.expect_err("denied");
+    assert_eq!(last("web").await, (1, r"Put /a\n".to_owned()));
+    web.range(get("health")).await.expect_err("denied");
+    web.range(get("/b")).await.expect_err("denied");
+    assert_eq!(last("web").await, (2, "Range /b".to_owned()));
+    web.delete("/c", "/d").await.expect_err("denied");
+    assert_eq!(last("web").await, (3, "DeleteRange [/c, /d)".to_owned()));
+    let _session = WatchSession::open(&web, watch("/e", "", 0)).await;
+    wait_for(&root, |reported| {
+        reported.refused.iter().any(|it| it.last == "Watch /e")
+    })
+    .await;
+
+    files.create_ca("other");
+    connect("stranger", "other").put("k", "v").await.expect_err("rejected");
+    let (_, cause) = last("stranger").await;
+    assert!(cause.contains("unknown authority"), "{cause}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,7 +10,7 @@ use holdfast_tests::tools::{EtcdVersion, checkout};
 use holdfast_tests::{http, pki};
 use prerequisites::{Need, require};
 
-use crate::quota_guard::{accepts, fill};
+use crate::quota_guard::{VALUE_BYTES, accepts, fill};
 
 const FIXTURE: Fixture = PRODUCTION.plaintext("the browser has no client certificate");
 
@@ -81,6 +81,66 @@ async fn headline_reports_frozen_and_stopped_members_and_a_missing_leader() {
     let mut arguments = vec!["--faults"];
     arguments.extend(processes.iter().map(String::as_str));
     browse(&cluster.members[0], &arguments);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "extended tier"]
+async fn page_shows_what_du_and_history_show() {
+    require!(Need::Clients, "node");
+    let member = FIXTURE.start_with(HOLDFAST, &["--status-page"]).await;
+    let client = member.client();
+    let put = async |key: &[u8], value: &[u8]| client.put(key.to_vec(), value.to_vec()).await.expect("a put");
+    for number in 0..120 {
+        put(format!("/app/cache/{number}").as_bytes(), b"x").await;
+    }
+    for key in [b"/app/sessions/0", b"/app/sessions/1"] {
+        put(key, &[b'x'; 3000]).await;
+    }
+    put(b"/odd/bin\xfd\xfc", b"").await;
+    put(b"/odd/bin\xff\xfe", b"caf\xe9").await;
+    put(b"/odd/bin\xff\xfe", br#"{"apiVersion":"v1","kind":"Config"}"#).await;
+    put(format!("/odd/{}", "k".repeat(300_000)).as_bytes(), b"of the long key").await;
+    put(b"/long", format!("{}END", "x".repeat(400)).as_bytes()).await;
+    put(b"/gone/a", b"x").await;
+    client.delete("/gone/a", "").await.expect("a deletion");
+    browse(&member, &["--odd-keys"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "extended tier"]
+async fn form_for_signing_in_does_not_hide_a_missing_leader() {
+    require!(EtcdVersion::reference(), Need::Clients, "node");
+    let cluster = FIXTURE
+        .cluster(&[HOLDFAST; 3], &["--status-page", "--bcrypt-cost", "4"])
+        .await;
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        etcdctl(
+            EtcdVersion::reference(),
+            &cluster.members[0].endpoint(),
+            line.split(' '),
+        );
+    }
+    let [second, third] = [1, 2].map(|index| cluster.members[index].pid().to_string());
+    browse(&cluster.members[0], &["--session", &second, &third]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "extended tier"]
+async fn headline_reports_a_full_store_without_the_guard() {
+    require!(Need::Clients, "node");
+    let member = FIXTURE
+        .start_with(HOLDFAST, &["--status-page", "--quota-backend-bytes=5000000"])
+        .await;
+    let client = member.client();
+    for number in 0..1000 {
+        if !accepts(&client, &format!("/a/{number}"), VALUE_BYTES).await {
+            break;
+        }
+    }
+    browse(
+        &member,
+        &["--headline", "Writes are refused, because of the alarm NOSPACE"],
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -111,7 +111,7 @@ impl Client {
     }
 
     /// Creates root, without a password, and enables authentication. Can be repeated after a failure.
-    pub(crate) async fn enable_auth(&self) -> Result<(), Status> {
+    pub async fn enable_auth(&self) -> Result<(), Status> {
         let root = || "root".to_owned();
 
         let mut auth = self.auth.clone();

@@ -119,7 +119,9 @@ pub(super) fn discover(
     if may_break_json_clients(&mut login) {
         warnings.push(format!("authentication is enabled, and {JSON_CLIENT_WARNING}"));
     }
-    let defrag_timers = DefragTimers::find(!others.is_empty())?;
+    let listed = login.members.iter().flat_map(|member| &member.client_urls);
+    let client_urls = Vec::from_iter(listed.flat_map(|url| url.parse()).chain([url]));
+    let defrag_timers = DefragTimers::find(!others.is_empty(), &client_urls)?;
     warnings.extend(defrag_timers.warnings());
     if !others.is_empty() {
         warnings.push(format!("other etcd servers are left alone: {}", describe(others)));

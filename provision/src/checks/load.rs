@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::ports::established;
+use super::ports::connected_clients;
 use crate::client::{MemberAddress, MemberMetrics};
 use crate::clock;
 use crate::config::{ByteSize, HttpUrl};
@@ -33,7 +33,7 @@ pub(crate) fn load(address: &HttpUrl, client_port: u16, proc: &Path) -> Option<M
     let started = metrics.process_start_time();
     let uptime = started.and_then(|started| clock::unix_seconds().checked_sub(started));
     Some(MemberLoad {
-        clients: established(proc, client_port),
+        clients: connected_clients(proc, client_port).len(),
         requests_per_second: request_rate([calls_before, metrics.handled_calls()?], start_time.elapsed(), uptime),
         in_use: metrics.in_use()?,
     })

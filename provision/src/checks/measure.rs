@@ -150,7 +150,7 @@ pub(crate) fn measure_machine(spec: &Spec) -> Measurements {
         clock: ClockSync::Unknown,
         load: None,
         ports: None,
-        firewall: Firewall::Absent,
+        firewall: Firewall::Open,
         data: data_state(spec.data_dir.as_path(), spec.wal_dir.as_ref().map(|dir| dir.as_path())),
         peers: Vec::new(),
         names: Vec::new(),

@@ -32,7 +32,7 @@ pub(crate) use evaluate::{QUOTA_CHECKS, QuotaChange, evaluate};
 pub(crate) use finding::{Finding, FindingEvent, Verdict, describe_result};
 pub(crate) use fix::{Fix, apply_fixes, fixes, recorded_fixes, undo_fixes};
 pub(crate) use measure::{OtherMembers, competing_service, measure, measure_again, measure_machine, taken_port};
-pub(crate) use ports::established;
+pub(crate) use ports::connected_clients;
 pub(crate) use report::{BaselineChoice, last_sync_rate, newest_report, print, print_stall, save_report};
 
 provision_base::command_results! {

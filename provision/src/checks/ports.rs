@@ -1,6 +1,7 @@
 //! Whether the server's ports are free, from the kernel's socket tables.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::Path;
 
 use crate::host::network::tcp_sockets::{self, TcpState};
@@ -56,13 +57,14 @@ pub(crate) fn ports(numbers: &BTreeSet<u16>, proc: &Path) -> Option<Vec<Port>> {
     Some(numbers.iter().map(port).collect())
 }
 
-/// The number of established connections to the local port `number`.
-pub(crate) fn established(proc: &Path, number: u16) -> usize {
+/// The addresses with a connection to the local port `number`. One API server of Kubernetes has hundreds of connections.
+pub(crate) fn connected_clients(proc: &Path, number: u16) -> BTreeSet<IpAddr> {
     let sockets = tcp_sockets::read(proc, &TcpState::Established).unwrap_or_default();
     sockets
         .iter()
         .filter(|socket| socket.local_address.port() == number)
-        .count()
+        .map(|socket| socket.remote_address.ip())
+        .collect()
 }
 
 fn holder(proc: &Path, inode: u64) -> PortUse {
@@ -133,19 +135,22 @@ mod tests {
         let found = ports(&BTreeSet::from([2379, 2380]), proc.path()).expect("tables");
         assert!(matches!(found[0].usage, PortUse::Taken(_)), "{found:?}");
         assert_eq!(found[1].usage, PortUse::Free);
-        assert_eq!([2379, 2380].map(|port| established(proc.path(), port)), [0, 1]);
+        assert_eq!(
+            [2379, 2380].map(|port| connected_clients(proc.path(), port).len()),
+            [0, 1]
+        );
     }
 
     #[test]
-    fn established_connection_is_counted_once_on_the_server_port() {
+    fn connections_from_one_address_are_one_client() {
         let counted = || {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("listen");
             let address = listener.local_addr().expect("address");
             let proc = Path::new("/proc");
-            let before = established(proc, address.port());
-            let _client = std::net::TcpStream::connect(address).expect("connect");
+            let before = connected_clients(proc, address.port()).len();
+            let _clients = [(); 3].map(|()| std::net::TcpStream::connect(address).expect("connect"));
             let _accepted = listener.accept().expect("accept");
-            (before, established(proc, address.port()))
+            (before, connected_clients(proc, address.port()).len())
         };
         // Another test may still connect to a port that has become free and distort the count, so try several times.
         assert!((0..5).any(|_| counted() == (0, 1)));

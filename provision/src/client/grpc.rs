@@ -46,6 +46,7 @@ pub(crate) struct MemberClient {
     read_timeout: Duration,
     /// The token of [`MemberClient::log_in`].
     token: Option<AsciiMetadataValue>,
+    login: Option<load::Login>,
 }
 
 /// The status that a member reports.
@@ -260,6 +261,7 @@ impl MemberClient {
             url,
             read_timeout: READ_TIMEOUT,
             token: None,
+            login: None,
         })
     }
 

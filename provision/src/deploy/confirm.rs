@@ -63,6 +63,9 @@ pub(crate) fn show_history(context: &Context<'_>, hosts: &[Host]) -> Result<(), 
     let file = &context.file;
     let history = History::newest(hosts.iter().map(|host| &host.history), file);
     if !context.keeps_settings() {
+        if let Some(why) = checkout::problem(file) {
+            context.warn("file", &format!("git cannot show whether this file is outdated: {why}"));
+        }
         for undone in checkout::undone(&history, file) {
             let status = if undone.origin == Origin::Revert {
                 StepStatus::Ok

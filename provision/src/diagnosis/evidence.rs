@@ -52,8 +52,6 @@ pub(crate) struct Evidence {
     pub(crate) crashes: Option<Observed<usize>>,
     /// What the server would need for its next start, and may not use. `None` on a host without systemd.
     pub(crate) denied: Option<Observed<Vec<DeniedPath>>>,
-    /// The first drop-in among the changes in `since_last_start`. `None` on a host without systemd.
-    pub(crate) untried_drop_in: Option<Observed<Option<String>>>,
     pub(crate) access: Observed<Access>,
     /// What may have stopped a member on purpose: the holder of the cluster's lock, another command on this host, or a
     /// reboot. `None` also if that cannot be read, as the lock cannot without a quorum.

@@ -7,7 +7,6 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 
-use super::advice::Postponed;
 use super::evidence::JudgedClaim;
 use super::{Advice, Remedy, Situation};
 use crate::command::{CommandError, ErrorKind, Hint, ShellCommand};
@@ -61,6 +60,8 @@ pub(crate) enum State {
     CrashLoop,
     /// The users, their permissions or the switch for authentication differ from `[[clients]]`.
     AccessDiffers,
+    /// The members keep denying an application's calls, or its TLS handshakes keep failing.
+    ClientRefused,
     /// It can make the archive seem old, and a bucket reject requests.
     ClockSkew,
     /// The database is above its quota, and only the reserve of the quota guard keeps it writable.
@@ -186,7 +187,7 @@ impl Finding {
         Finding { exit, ..self }
     }
 
-    /// Consults the plan of the remedy.
+    /// Adds the losses of the remedy.
     pub(crate) fn advised(self, situation: &Situation) -> Finding<Advice> {
         Finding {
             state: self.state,
@@ -267,10 +268,8 @@ struct FindingJson<'a> {
     run_on: &'a [String],
     action: Option<&'a str>,
     alternatives: &'a [Hint],
-    /// What the command takes away, according to its plan.
+    /// What the command takes away.
     losses: &'a [String],
-    /// The commands that must wait for this one.
-    postponed: &'a [Postponed],
     /// The possible causes, if the evidence does not decide between them.
     explanations: &'a [String],
 }
@@ -289,7 +288,6 @@ impl Serialize for Finding<Advice> {
             action: self.remedy.action.as_deref(),
             alternatives: &self.remedy.alternatives,
             losses: &self.remedy.losses,
-            postponed: &self.remedy.postponed,
             explanations: match &self.cause {
                 Cause::Either(both) => both,
                 _ => &[],

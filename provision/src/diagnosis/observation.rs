@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::DiskLoss;
 use super::evidence::{DeniedPath, Evidence};
-use super::traffic::{RecentTraffic, ServedUser};
+use super::traffic::{RecentTraffic, RefusedClient, ServedUser};
 use crate::backup::catalog::ahead::Ahead;
 use crate::backup::{Displacement, LastDrill};
 use crate::client::net::NoResponse;
@@ -21,8 +21,8 @@ use crate::config::{ByteSize, ClusterId, MemberId};
 use crate::host::disk::data_origin::MissingFileSystem;
 use crate::host::maintenance::{LastDefrag, RunHistory};
 use crate::host::records::commands::CommandRecord;
-use crate::host::records::last_start::SinceLastStart;
 use crate::host::systemd::UnitReport;
+use crate::host::systemd::server_unit::ServerUnitFiles;
 use crate::membership::repair::LastRepair;
 use crate::paths::SERVER_UNIT;
 use crate::pki::{LostCa, expiry};
@@ -71,7 +71,7 @@ pub(crate) struct Observation {
     pub(crate) units: Option<Observed<Vec<Unit>>>,
     pub(crate) obstacles: Obstacles,
     /// `None` on a host without systemd.
-    pub(crate) since_last_start: Option<Observed<SinceLastStart>>,
+    pub(crate) unit_files: Option<Observed<ServerUnitFiles>>,
     /// The file systems of the data and of the log.
     pub(crate) disks: Vec<Disk>,
     /// The mount points of the full file systems that the jobs write to.
@@ -230,6 +230,7 @@ pub(crate) struct Conditions {
     /// The longest period first. Empty for etcd, and up to release 0.5.0.
     pub(crate) traffic: Vec<RecentTraffic>,
     pub(crate) served: Vec<ServedUser>,
+    pub(crate) refused: Vec<RefusedClient>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -297,6 +298,8 @@ pub(crate) struct Obstacles {
     pub(crate) denied: Vec<DeniedPath>,
     /// Whether a signal has suspended the server's process.
     pub(crate) is_suspended: bool,
+    /// The ID of the process that holds it in a tracing stop.
+    pub(crate) debugger: Option<u32>,
     pub(crate) is_disk_unmounted: bool,
     pub(crate) missing_file_systems: Vec<MissingFileSystem>,
     /// Why these are unknown, although a directory is empty.
@@ -483,6 +486,8 @@ impl Observation {
             refusals.extend(&mut conditions.refusals);
             prefixes.extend(conditions.filling.iter_mut().map(|filling| &mut filling.prefix));
             prefixes.extend(conditions.budgets.iter_mut().map(|budget| &mut budget.prefix));
+            let denials = conditions.refused.iter_mut().filter(|refused| !refused.is_handshake);
+            prefixes.extend(denials.map(|denial| &mut denial.last));
         }
         for refusal in refusals {
             match refusal {

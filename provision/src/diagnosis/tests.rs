@@ -651,7 +651,6 @@ pub(crate) fn proven_host() -> Observation {
         commit_time: Some(Duration::from_millis(2)),
         crashes: Some(Ok(0)),
         denied: Some(Ok(Vec::new())),
-        untried_drop_in: Some(Ok(None)),
         access: Ok(Access::default()),
         operation: None,
         is_in_bucket: Some(Ok(true)),
@@ -772,9 +771,20 @@ fn silent_server_is_unknown_and_shows_its_log() {
         (1, State::Unknown)
     );
     assert!(
-        headline.ends_with("journalctl -u holdfast\n  its log: too many connections"),
+        headline.contains("journalctl -u holdfast\n  its log: too many connections\n"),
         "{headline}"
     );
+}
+
+#[test]
+fn debugger_that_holds_the_server_is_named() {
+    let mut host = healthy_host();
+    (host.condition, host.member) = (Condition::NoLeader, None);
+    host.probe.as_mut().expect("a probe").client = Err(Reason::Unresponsive.with("timed out"));
+    host.obstacles.debugger = Some(4711);
+    let diagnosis = Situation::new(None, vec![Member::observed("a", host)]).diagnose();
+    let headline = diagnosis.headline();
+    assert!(headline.contains("the process 4711 holds it"), "{headline}");
 }
 
 #[test]
@@ -1013,40 +1023,22 @@ fn can_start(diagnosis: &Diagnosis) -> &Verdict {
         .verdict
 }
 
-/// A proven host with a recorded start. One of its two drop-ins may be new.
-fn host_with_drop_ins(is_changed: bool) -> Observation {
-    use crate::host::records::last_start::{Change, SinceLastStart};
-    let change = Change {
-        property: "LimitAS".to_owned(),
-        path: "/new.conf".to_owned(),
-    };
+fn host_with_drop_in() -> Observation {
     let mut host = proven_host();
-    host.since_last_start = Some(Ok(SinceLastStart {
-        is_recorded: true,
-        changes: Vec::from_iter(is_changed.then_some(change)),
+    host.unit_files = Some(Ok(crate::host::systemd::server_unit::ServerUnitFiles {
+        is_altered: false,
         drop_ins: vec![("/old.conf".to_owned(), vec!["MemoryMax".to_owned()])],
     }));
     host
 }
 
 #[test]
-fn only_a_change_since_the_last_start_leaves_the_next_one_unproven() {
-    for is_stopped in [false, true] {
-        for is_changed in [false, true] {
-            let mut host = host_with_drop_ins(is_changed);
-            if is_stopped {
-                stop(&mut host);
-            }
-            let diagnosis = judge_host(host);
-            assert_eq!(*can_start(&diagnosis) == Verdict::Proven, !is_changed);
-            assert_eq!(diagnosis.sentence().contains("LimitAS of /new.conf"), is_changed);
-            assert!(!diagnosis.headline().contains("/old.conf"));
-        }
-    }
+fn drop_in_alone_is_no_doubt() {
+    assert_eq!(*can_start(&judge_host(host_with_drop_in())), Verdict::Proven);
 }
 
 #[test]
-fn failure_of_unknown_cause_names_the_changes_and_the_drop_ins() {
+fn failure_of_unknown_cause_names_the_drop_ins() {
     let faults: [fn(&mut Observation); 5] = [
         |host| {
             stop(host);
@@ -1068,10 +1060,10 @@ fn failure_of_unknown_cause_names_the_changes_and_the_drop_ins() {
         },
     ];
     for fault in faults {
-        let mut host = host_with_drop_ins(true);
+        let mut host = host_with_drop_in();
         fault(&mut host);
         let sentence = judge_host(host).sentence();
-        let suspects = "LimitAS of /new.conf; the drop-in /old.conf sets MemoryMax";
+        let suspects = "the drop-in /old.conf sets MemoryMax";
         assert!(sentence.contains(suspects), "{sentence}");
     }
 }
@@ -1085,7 +1077,7 @@ fn stopped_server_is_not_started_against_a_known_obstacle() {
         }];
     }
     let advice = |obstacle: fn(&mut Observation)| {
-        let mut host = host_with_drop_ins(false);
+        let mut host = host_with_drop_in();
         stop(&mut host);
         obstacle(&mut host);
         let diagnosis = judge_host(host);

@@ -38,14 +38,42 @@ pub(crate) struct PeerTraffic {
 pub(crate) struct ServedUser {
     pub(crate) name: String,
     pub(crate) silent_seconds: u64,
-    /// For how long it had been served without a break, before that silence.
-    pub(crate) served_seconds: u64,
-    /// Its longest recent break before that.
-    pub(crate) break_seconds: u64,
-    /// Whether a connection stopped responding when the silence began.
-    pub(crate) is_connection_lost: bool,
     /// The last few from which it has connected.
     pub(crate) addresses: Vec<IpAddr>,
+}
+
+/// A series of denied calls of one user, or of failed TLS handshakes from one address.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct RefusedClient {
+    /// The user, or the name in the rejected certificate. Empty if the client has shown none.
+    pub(crate) name: String,
+    pub(crate) address: Option<IpAddr>,
+    pub(crate) is_handshake: bool,
+    /// The last call with its keys, or why the last handshake has failed.
+    pub(crate) last: String,
+    pub(crate) count: u64,
+    /// The time since the last one.
+    pub(crate) age_seconds: u64,
+    /// Whether they keep coming, unlike a mistake and its retries.
+    pub(crate) is_ongoing: bool,
+    /// Whether one side has missed or rejected the other's certificate.
+    pub(crate) is_about_certificates: bool,
+}
+
+impl From<&holdfastpb::RefusedClient> for RefusedClient {
+    fn from(client: &holdfastpb::RefusedClient) -> RefusedClient {
+        RefusedClient {
+            // Anybody can put control characters into a certificate.
+            name: client.name.escape_debug().to_string(),
+            address: client.address.parse().ok(),
+            is_handshake: client.is_handshake,
+            last: client.last.replace(char::is_control, " "),
+            count: client.count,
+            age_seconds: client.age_seconds,
+            is_ongoing: client.is_ongoing,
+            is_about_certificates: client.is_about_certificates,
+        }
+    }
 }
 
 impl From<&holdfastpb::RecentTraffic> for RecentTraffic {
@@ -73,9 +101,6 @@ impl From<&holdfastpb::ServedUser> for ServedUser {
         ServedUser {
             name: user.name.clone(),
             silent_seconds: user.silent_seconds,
-            served_seconds: user.served_seconds,
-            break_seconds: user.break_seconds,
-            is_connection_lost: user.is_connection_lost,
             addresses: user.addresses.iter().flat_map(|text| text.parse()).collect(),
         }
     }
@@ -117,10 +142,18 @@ impl RecentTraffic {
 
 impl ServedUser {
     pub(crate) fn describe(&self) -> String {
-        let last = format!("last served {} ago", span(self.silent_seconds));
-        match self.served_seconds {
-            0 => last,
-            seconds => format!("{last}, after {} without a break", span(seconds)),
-        }
+        format!("{} was last served {} ago", self.name, span(self.silent_seconds))
+    }
+}
+
+impl RefusedClient {
+    /// Such as "3 times from 10.0.0.7, last 2 seconds ago: Put /a".
+    pub(crate) fn describe(&self) -> String {
+        let times = pluralize(usize::try_from(self.count).unwrap_or(usize::MAX), "time");
+        let from = self
+            .address
+            .map(|address| format!(" from {address}"))
+            .unwrap_or_default();
+        format!("{times}{from}, last {} ago: {}", span(self.age_seconds), self.last)
     }
 }

@@ -1,6 +1,7 @@
 //! The operator's timers that defragment etcd. After an adoption they would do so beside `holdfast-defrag.timer`, without
 //! its lock and its safety checks.
 
+use crate::config::HttpUrl;
 use crate::host::systemd::{self, unit_files::split_words};
 use crate::host::{HostError, Target, UnitAction, parse_directives};
 
@@ -20,8 +21,9 @@ enum Work {
 }
 
 impl DefragTimers {
-    /// With `has_other_etcd`, a timer may be meant for a server that the adoption leaves alone.
-    pub(crate) fn find(has_other_etcd: bool) -> Result<DefragTimers, HostError> {
+    /// With `has_other_etcd`, a timer may be meant for a server that the adoption leaves alone. `own` has the client URLs of
+    /// this cluster.
+    pub(crate) fn find(has_other_etcd: bool, own: &[HttpUrl]) -> Result<DefragTimers, HostError> {
         let list = ["list-units", "--type=timer", "--state=active", "--no-legend", "--plain"];
         let listed = systemd::control().args(list).run()?.stdout_text();
         let names = listed.lines().filter_map(|line| line.split_whitespace().next());
@@ -36,7 +38,9 @@ impl DefragTimers {
                 .stdout_text();
             let is_enabled = || systemd::unit_property(timer, "UnitFileState").map(|state| state == "enabled");
             match work_of(timer, &text) {
-                Work::OnlyDefrag if !has_other_etcd && is_enabled()? => timers.replaced.push(timer.to_owned()),
+                Work::OnlyDefrag if !has_other_etcd && names_only(own, &text) && is_enabled()? => {
+                    timers.replaced.push(timer.to_owned());
+                }
                 Work::OnlyDefrag | Work::DefragAndMore => timers.kept.push(timer.to_owned()),
                 Work::Other => {}
             }
@@ -105,9 +109,45 @@ fn work_of(timer: &str, service: &str) -> Work {
     }
 }
 
+/// Whether each endpoint that the text of a service names is one of `own`, or on loopback.
+fn names_only(own: &[HttpUrl], service: &str) -> bool {
+    let is_own = |endpoint: &str| {
+        let authority = endpoint.rsplit("://").next().unwrap_or_default().trim_end_matches('/');
+        let url = format!("http://{authority}").parse::<HttpUrl>();
+        url.is_ok_and(|url| {
+            own.iter()
+                .any(|own| own.port() == url.port() && (url.is_loopback() || own.host() == url.host()))
+        })
+    };
+    let words = service.split(|letter: char| letter.is_whitespace() || "=\"'\\".contains(letter));
+    let words = Vec::from_iter(words.filter(|word| !word.is_empty()));
+    let lists = words
+        .windows(2)
+        .filter(|pair| ["--endpoints", "ETCDCTL_ENDPOINTS"].contains(&pair[0]));
+    lists.flat_map(|pair| pair[1].split(',')).all(is_own)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn timer_of_another_cluster_stays() {
+        let own = ["https://10.0.0.1:2379".parse().expect("a URL")];
+        for (flags, is_own) in [
+            ("", true),
+            ("--endpoints=https://10.0.0.1:2379,localhost:2379", true),
+            ("--endpoints https://10.0.0.1:2379,10.9.0.1:2379", false),
+            ("--endpoints=127.0.0.1:2479", false),
+            ("--endpoints=${OTHERS}", false),
+        ] {
+            assert_eq!(
+                names_only(&own, &format!("ExecStart=etcdctl {flags} defrag")),
+                is_own,
+                "{flags}"
+            );
+        }
+    }
 
     #[test]
     fn only_a_timer_that_does_nothing_else_is_replaced() {

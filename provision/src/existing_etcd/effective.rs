@@ -144,6 +144,7 @@ fn parse(path: &Path) -> Result<Map<String, Value>, CommandError> {
     let options = serde_saphyr::options! {
         duplicate_keys: DuplicateKeyPolicy::LastWins,
         legacy_octal_numbers: true,
+        non_finite_float_policy: serde_saphyr::NonFiniteFloatPolicy::AsString,
     };
     let documents: Vec<Value> =
         serde_saphyr::from_multiple_with_options(&text, options).map_err(CommandError::caused_by)?;

@@ -359,7 +359,9 @@ fn read_bounded(path: &Path) -> Result<Vec<u8>, HostError> {
 }
 
 fn why_failed(state: &systemd::ServerState) -> String {
-    let advice = match state.exit_code {
+    // systemd has one property for the exit code and the signal.
+    let is_killed = matches!(state.result.as_str(), "signal" | "core-dump");
+    let advice = match state.exit_code.filter(|_| !is_killed) {
         Some(2) => &format!(
             "the server rejects its settings; correct them in {}",
             deployed::settings_file()
@@ -369,9 +371,10 @@ fn why_failed(state: &systemd::ServerState) -> String {
         }
         _ => "the log has the reason",
     };
+    let kind = if is_killed { "signal" } else { "exit code" };
     let code = state
         .exit_code
-        .map(|code| format!(" with exit code {code}"))
+        .map(|code| format!(" with {kind} {code}"))
         .unwrap_or_default();
     let log = systemd::journal_tail(SERVER_UNIT);
     let log = if log.is_empty() {

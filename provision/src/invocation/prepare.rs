@@ -76,6 +76,9 @@ impl Failure for ConfigUnreadable {
 
     fn hints(&self) -> Vec<Hint> {
         match self.source.kind() {
+            std::io::ErrorKind::NotFound if self.path.is_symlink() => {
+                vec![Hint::text("it is a symbolic link; mount or restore its target")]
+            }
             std::io::ErrorKind::NotFound => {
                 vec![Hint::run("write one with", shell_command!["provision", "init-config"])]
             }
@@ -265,7 +268,7 @@ fn main_file(global: &GlobalArguments, when_missing: WhenMissing) -> Result<(Str
     let bytes = match read_limited(&path) {
         Ok(bytes) => bytes,
         Err(error)
-            if error.kind() == std::io::ErrorKind::NotFound
+            if is_absent(&path, &error)
                 && is_default(global)
                 && (when_missing == WhenMissing::Defaults
                     // Files in this host's `provision.d` count as a configuration even if the main file is missing.
@@ -349,10 +352,25 @@ fn from_layers(
 
 /// The `*.toml` files in a directory of the target, ordered by name.
 fn read_drop_ins(global: &GlobalArguments, dir: &str) -> Result<Vec<Layer>, CommandError> {
-    let dir = in_target(global, dir);
+    let read = |path: PathBuf| {
+        let name = path.display().to_string();
+        let bytes = read_limited(&path).map_err(|source| ConfigUnreadable { path, source })?;
+        let text = config::text(&ConfigSource::File(name.clone()), &bytes)?.to_owned();
+        Ok(Layer { name, text })
+    };
+    list_drop_ins(in_target(global, dir))?.into_iter().map(read).collect()
+}
+
+/// Whether `error` means that nothing is at `path`. A link may lead to a volume that is not mounted.
+fn is_absent(path: &Path, error: &std::io::Error) -> bool {
+    error.kind() == std::io::ErrorKind::NotFound && !path.is_symlink()
+}
+
+/// The paths of the `*.toml` files in `dir`, ordered by name.
+pub(crate) fn list_drop_ins(dir: PathBuf) -> Result<Vec<PathBuf>, CommandError> {
     let entries = match std::fs::read_dir(&dir).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
         Ok(entries) => entries,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) if is_absent(&dir, &error) => return Ok(Vec::new()),
         // Going on without the files could drop a setting such as `encrypt_to`.
         Err(source) => return Err(ConfigUnreadable { path: dir, source }.into()),
     };
@@ -362,15 +380,7 @@ fn read_drop_ins(global: &GlobalArguments, dir: &str) -> Result<Vec<Layer>, Comm
         .filter(|path| path.extension().is_some_and(|end| end == "toml"))
         .collect();
     files.sort();
-    files
-        .into_iter()
-        .map(|path| {
-            let name = path.display().to_string();
-            let bytes = read_limited(&path).map_err(|source| ConfigUnreadable { path, source })?;
-            let text = config::text(&ConfigSource::File(name.clone()), &bytes)?.to_owned();
-            Ok(Layer { name, text })
-        })
-        .collect()
+    Ok(files)
 }
 
 /// The path of the configuration file. The default path is resolved inside the target, while a path given with
@@ -557,6 +567,18 @@ mod tests {
         put(root.path(), paths::CONFIG_LAYERS, "not a directory");
         let error = configuration(&global(root.path()), WhenMissing::Defaults).err();
         assert!(error.expect("refused").to_string().contains("provision.d"));
+    }
+
+    #[test]
+    fn link_without_a_target_is_an_error() {
+        for path in [paths::CONFIG_FILE, paths::CONFIG_LAYERS] {
+            let root = tempfile::tempdir().expect("temporary directory");
+            let link = root.path().join(path.trim_start_matches('/'));
+            std::fs::create_dir_all(link.parent().expect("a parent")).expect("a directory");
+            std::os::unix::fs::symlink(root.path().join("gone"), link).expect("a link");
+            let error = configuration(&global(root.path()), WhenMissing::Defaults).err();
+            assert!(error.expect("refused").to_string().contains(path));
+        }
     }
 
     #[test]

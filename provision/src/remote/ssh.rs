@@ -480,7 +480,7 @@ impl Ssh {
                     "add your public key to cluster.read_only_keys, and deploy that with a login that has sudo",
                 ))
                 .hint(Hint::text(format!(
-                    "if sshd has AllowUsers or AllowGroups, add {READ_ONLY_ACCOUNT} there"
+                    "if it is there, journalctl -u ssh on the host says why sshd refuses {READ_ONLY_ACCOUNT}"
                 )))
         } else if stderr.contains("Permission denied") {
             failed(

@@ -1,5 +1,7 @@
 //! Measures the load of a member, and the machine that it runs on.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -7,7 +9,7 @@ use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use sizing::{LoadRecord, Series, describe_span, project};
 
-use crate::checks::{established, last_sync_rate, measure_machine};
+use crate::checks::{connected_clients, last_sync_rate, measure_machine};
 use crate::client::{MemberAddress, MemberClient, MemberError, MemberMetrics};
 use crate::command::CommandError;
 use crate::config::{ByteSize, Spec, TimeSpan};
@@ -44,7 +46,7 @@ pub(crate) struct Machine {
     /// The file system of the data, and that of the backups if it is another one.
     pub(super) disks: Observed<Vec<DiskUsage>>,
     pub(super) syncs_per_second: Observed<f64>,
-    pub(super) clients: usize,
+    pub(super) clients: BTreeSet<IpAddr>,
 }
 
 /// Measures a host and its member.
@@ -124,6 +126,7 @@ fn later_record(
     let mut pause = duration / SAMPLES;
     while !deadline.remaining().is_zero() {
         std::thread::sleep(pause.min(deadline.remaining()));
+        client.log_in_again()?;
         let before = crate::clock::now();
         record = client.load_record()?.unwrap_or(record);
         pause = (duration / SAMPLES).max(before.elapsed() * PAUSE_FACTOR);
@@ -175,7 +178,7 @@ pub(super) fn machine(spec: &Spec) -> Machine {
         cpus: measured.machine.cpus,
         disks,
         syncs_per_second: syncs,
-        clients: established(Path::new("/proc"), spec.local_client().port()),
+        clients: connected_clients(Path::new("/proc"), spec.local_client().port()),
     }
 }
 

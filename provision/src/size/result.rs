@@ -1,5 +1,7 @@
 //! The result of `provision size`: the measurements, the advice, and what the hosts lack. Does no I/O.
 
+use std::collections::BTreeSet;
+
 use schemars::JsonSchema;
 use serde::Serialize;
 use sizing::{DAY, Forecast, HistoryPolicy, Series, WEEK, YEAR, describe_span, forecast};
@@ -83,7 +85,7 @@ impl Source {
             workload: Workload {
                 record: load.record,
                 requests_per_second,
-                clients: machines.map(|machine| machine.clients).sum(),
+                clients: BTreeSet::from_iter(machines.flat_map(|machine| &machine.clients)).len(),
                 planned_class: spec.load,
                 is_compaction_known: !load.is_watched,
             },

@@ -63,7 +63,7 @@ fn host(name: &str, memory_mib: u64, syncs: Result<f64, &str>) -> Host {
             ByteSize::from_mib(300),
         )]),
         syncs_per_second: syncs.map_err(str::to_owned),
-        clients: 20,
+        clients: (0..20).map(|host| [10, 0, 0, host].into()).collect(),
     };
     Host {
         name: name.to_owned(),

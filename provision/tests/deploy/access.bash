@@ -260,7 +260,7 @@ SCRIPT
 
 expired_members_are_repaired() {
     local node
-    set_day 1180
+    set_day 1160
     wait_for "its renewal is overdue" db-2 provision status
     set_day 1300
     for node in "${NODES[@]}"; do

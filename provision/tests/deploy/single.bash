@@ -4,6 +4,7 @@
 
 chain single \
     single_host_serves_an_application \
+    "refusals_of_an_application_are_named single_host_serves_an_application" \
     "second_application_and_archive_are_added single_host_serves_an_application" \
     "harmful_changes_are_refused_on_the_host second_application_and_archive_are_added" \
     "consent_allows_only_the_named_loss second_application_and_archive_are_added" \
@@ -53,6 +54,18 @@ single_host_serves_an_application() {
     hosts_are_unchanged "$before"
     expect 0 "nothing to do" db-1 provision plan
     expect 0 "in sync" db-1 provision status
+}
+
+refusals_of_an_application_are_named() {
+    expect 0 "web was denied" db-1 provision status
+    expect 0 "user=web call=Range range=/other/a" db-1 journalctl --unit holdfast --grep "denied a request"
+
+    on operator systemd-run --quiet --unit=denied bash -c \
+        '. /srv/web/client.env; while sleep 1; do holdfast put /web-v2/a 1; done'
+    wait_for "the application web keeps being denied" db-1 provision status
+    expect 6 "Put /web-v2/a" db-1 provision status
+    on operator systemctl stop denied
+    wait_for Healthy db-1 provision status
 }
 
 web_has_only_its_prefix() {

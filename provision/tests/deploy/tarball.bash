@@ -81,15 +81,14 @@ unsuitable_packages_and_hosts_are_refused() {
 }
 
 mixed_cluster_is_created_behind_firewalld() {
-    local node advice
+    local node
     for node in db-1 db-2; do
         wait_for ssh "$node" firewall-cmd --list-services
     done
-    operate 2 "firewalld closes 2379, 2380, 2382" "provision deploy cluster.toml"
+    operate 2 "the firewall closes 2379, 2380, 2382" "provision deploy cluster.toml"
     said "db-3: check net.reach"
-    advice=$(grep -m 1 -o 'firewall-cmd --permanent.*--reload' <<<"$OUTPUT")
     for node in db-1 db-2; do
-        expect 0 success "$node" sh -c "$advice"
+        expect 0 success "$node" sh -c "firewall-cmd --permanent --zone=trusted --add-source=$NETWORK.0/24 && firewall-cmd --reload"
     done
     deploy_and_start_writer
     runs_version "$VERSION" "${NODES[@]}"

@@ -80,7 +80,7 @@ cause_degradation() {
     GENERATOR=$(cksum <<<"$1" | cut -d ' ' -f 1)
     start_writer
     wait_for_writes 10
-    pick loss loss lockout lockout lockout upstream_lockout starvation slow_disk large_packets
+    pick loss loss lockout lockout lockout lockout starvation slow_disk large_packets
     case $PICKED in
     loss)
         pick 30 40 50 60
@@ -92,15 +92,6 @@ cause_degradation() {
         lockout_fault db-3
         restart_sometimes
         ;;
-    upstream_lockout)
-        # Without nft, the hosts cannot see the rule, as with a firewall of the network. Only the silence shows.
-        sleep "$STEADY_SECONDS"
-        note_fault "drop the packets to the client port outside ${NODES[*]}"
-        block_port 2379 drop "${NODES[@]}"
-        person_can open_firewall "${NODES[@]}"
-        restart_sometimes
-        sleep "$((SILENT_SECONDS - NOTICE_SECONDS))"
-        ;;
     large_packets)
         # As with a wrong MTU. An idle watch stays alive, while every handshake hangs.
         as_client "https://$(address db-3):2379" timeout 150 "$HOLDFAST" watch /load/idle >/dev/null 2>&1 &
@@ -108,7 +99,8 @@ cause_degradation() {
         note_fault "drop the large packets to the client port of db-3"
         firewall db-3 "tcp dport 2379 meta length > 576 drop"
         person_can open_firewall db-3
-        sleep "$((SILENT_SECONDS - NOTICE_SECONDS))"
+        # The server gives a handshake up only after some seconds.
+        sleep 20
         ;;
     starvation)
         note_fault "let the server of db-3 run for a tenth of the time"
@@ -133,9 +125,8 @@ restart_sometimes() {
 
 # lockout_fault NODE: the host itself keeps the application out, which runs at the address of the bridge.
 lockout_fault() {
-    local application=$NETWORK.254
     install_nft "$1"
-    pick drop reject source answers route
+    pick drop reject source answers
     note_fault "lock the application out of $1 ($PICKED)"
     case $PICKED in
     drop | reject) block_port 2379 "$PICKED" "$1" ;;
@@ -144,11 +135,6 @@ lockout_fault() {
         in_network "$1" nft "add table inet incident
             add chain inet incident output { type filter hook output priority 0; }
             add rule inet incident output oifname host0 tcp sport 2379 drop"
-        ;;
-    route)
-        in_network "$1" ip route add blackhole "$application"
-        person_can in_network "$1" ip route delete blackhole "$application"
-        return
         ;;
     esac
     person_can open_firewall "$1"
@@ -356,6 +342,8 @@ unit_fault() {
         note_fault "set $PICKED in $dir on $1"
         on "$1" sh -c 'mkdir -p "$0" && printf "[Service]\n%s\n" "$1" >"$0/baseline.conf"' "$dir" "$PICKED"
         person_can remove_unit_file "$1" "$dir/baseline.conf"
+        # Only a start shows whether the server works with it.
+        on "$1" sh -c 'systemctl daemon-reload; timeout 20 systemctl restart holdfast' || true
         ;;
     esac
     on "$1" systemctl daemon-reload

@@ -9,6 +9,7 @@ use tonic::{Request, Status};
 
 use crate::handle::caller::Caller;
 use crate::http::{ClientCertificate, remote_address};
+use crate::telemetry::refused_clients::describe_range;
 
 /// Clients choose the names, and must not fill the log with them.
 const TEXT_CHARS_MAX: usize = 300;
@@ -83,13 +84,6 @@ pub(super) fn log_failed_login(user: &str, from: Option<SocketAddr>, error: &str
         error,
         "audit: login with a password: failed"
     );
-}
-
-pub(super) fn describe_range(key: &[u8], end: &[u8]) -> String {
-    if end.is_empty() {
-        return key.escape_ascii().to_string();
-    }
-    format!("[{}, {})", key.escape_ascii(), end.escape_ascii())
 }
 
 pub(super) fn describe_permission(permission: &Permission) -> String {

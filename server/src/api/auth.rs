@@ -21,13 +21,14 @@ use state_machine::{PasswordCheck, ROOT, RequestError};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::audit::{Audit, describe_permission, describe_range, log_failed_login};
+use super::audit::{Audit, describe_permission, log_failed_login};
 use crate::auth::{self, SimpleTokens, TokenProvider};
 use crate::config::CURRENT_ENTRY_FORMAT_SINCE;
 use crate::handle::caller::Caller;
 use crate::handle::local_member::LocalMember;
 use crate::handle::status::{BadRequest, from_request_error, run_blocking};
 use crate::http::remote_address;
+use crate::telemetry::refused_clients::describe_range;
 use crate::threads::requests::SubmitError;
 use crate::threads::views::AppliedState;
 

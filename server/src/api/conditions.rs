@@ -71,6 +71,7 @@ impl conditions_server::Conditions for ConditionsService {
             guard_mark_percent: Some(100),
             reserve: member.space.guarded_quota().map_or(0, Quota::reserve),
             traffic: member.metrics.traffic.report(&current_sample(member)),
+            refused: member.metrics.requests.refused.report(clock::monotonic()),
             served: member.metrics.served_users.report(clock::monotonic()),
         }))
     }

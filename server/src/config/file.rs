@@ -60,6 +60,8 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<RawSettings, ConfigError>
         duplicate_keys: DuplicateKeyPolicy::PassThrough,
         // etcd reads YAML 1.1, in which a number with a leading zero is octal.
         legacy_octal_numbers: true,
+        // A hexadecimal token such as 12e45678 looks like a number that overflows.
+        non_finite_float_policy: serde_saphyr::NonFiniteFloatPolicy::AsString,
     };
     let documents: Vec<Entries> = serde_saphyr::from_multiple_with_options(text, options).map_err(parse_error)?;
     let mut documents = documents.into_iter().map(|Entries(entries)| entries);

@@ -6,6 +6,8 @@ use state_machine::{Identity, RequestError, Txn, key_range};
 use tonic::Status;
 
 use crate::handle::status::from_request_error;
+use crate::telemetry::refused_clients::Denial;
+use crate::telemetry::trace;
 use crate::threads::views::AppliedState;
 
 /// The caller of a request. A handler first derives the caller from the request's metadata, and checks the caller's
@@ -39,7 +41,7 @@ impl Caller {
         checked.map_err(from_request_error)?;
         match self.identity() {
             Some(identity) if state.auth.get_user(&identity.user).is_none() => {
-                Err(from_request_error(RequestError::PermissionDenied))
+                Err(self.refusal(RequestError::PermissionDenied))
             }
             _ => Ok(()),
         }
@@ -48,37 +50,58 @@ impl Caller {
     /// Accepts users with the role `root`, and any caller while auth is off.
     pub(crate) fn require_root(&self, state: &AppliedState) -> Result<(), Status> {
         let checked = state.auth.check_root(self.identity());
-        checked.map_err(from_request_error)
+        checked.map_err(|error| self.refusal(error))
     }
 
     /// Accepts callers that may read `key`, or the whole range given by a request's `key` and `range_end`.
     pub(crate) fn require_read(&self, state: &AppliedState, key: &Bytes, end: &Bytes) -> Result<(), Status> {
-        self.require_read_range(state, &key_range(key.clone(), end.clone()))
+        let checked = state
+            .auth
+            .check_read(self.identity(), &key_range(key.clone(), end.clone()));
+        checked.map_err(|error| {
+            self.note_denied_keys(key, end);
+            from_request_error(error)
+        })
     }
 
     /// Accepts callers that may read all of `keys`.
     pub(crate) fn require_read_range(&self, state: &AppliedState, keys: &KeyRange) -> Result<(), Status> {
         let checked = state.auth.check_read(self.identity(), keys);
-        checked.map_err(from_request_error)
+        checked.map_err(|error| self.refusal(error))
     }
 
     /// Accepts callers that may write all keys of a lease, if the lease exists.
     pub(crate) fn require_lease_write(&self, state: &AppliedState, id: LeaseId) -> Result<(), Status> {
         let (identity, leases) = (self.identity(), &state.leases);
         let checked = state.auth.check_lease(identity, leases, id);
-        checked.map_err(from_request_error)
+        checked.map_err(|error| self.refusal(error))
     }
 
     /// Accepts callers that may read all keys of a lease, if the lease exists.
     pub(crate) fn require_lease_read(&self, state: &AppliedState, id: LeaseId) -> Result<(), Status> {
         let (identity, leases) = (self.identity(), &state.leases);
         let checked = state.auth.check_lease_read(identity, leases, id);
-        checked.map_err(from_request_error)
+        checked.map_err(|error| self.refusal(error))
     }
 
     /// Accepts callers that may perform every operation of a transaction.
     pub(crate) fn require_txn(&self, state: &AppliedState, txn: &Txn) -> Result<(), Status> {
         let checked = state.auth.check_txn(self.identity(), &state.leases, txn);
-        checked.map_err(from_request_error)
+        checked.map_err(|error| self.refusal(error))
+    }
+
+    /// The status for `error`. If it is a denial, the trace of the call gets the user.
+    pub(crate) fn refusal(&self, error: RequestError) -> Status {
+        if let (RequestError::PermissionDenied, Some(identity)) = (&error, self.identity()) {
+            trace::with_current(|trace| trace.record_denial(Denial::of_call(&identity.user)));
+        }
+        from_request_error(error)
+    }
+
+    /// Tells the trace of the call for which keys of its request the user lacks the permission.
+    pub(crate) fn note_denied_keys(&self, key: &[u8], end: &[u8]) {
+        if let Some(identity) = self.identity() {
+            trace::with_current(|trace| trace.record_denial(Denial::of_keys(&identity.user, key, end)));
+        }
     }
 }

@@ -497,7 +497,7 @@ impl LocalMember {
         let request = request.into();
         async move {
             let applied = self.requests.submit(caller.identity(), request).await?;
-            let result = applied.result.map_err(status::from_request_error)?;
+            let result = applied.result.map_err(|error| caller.refusal(error))?;
             Ok((result, applied.revision))
         }
     }

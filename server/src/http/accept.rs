@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::cancel_throttle::CancelThrottle;
-use super::client_certificate::ClientCertificate;
+use super::client_certificate::{ClientCertificate, with_claimed_name};
 use super::connection_workers::{ConnectionWorkers, WorkerSlot};
 use super::connections::ConnectionSlots;
 use super::endpoints::StatusProvider;
@@ -42,7 +42,7 @@ use super::{BoxError, Distrust};
 use crate::rpc::response_memory::{MemoryPermit, detect_slow_reader};
 use crate::sys::clock;
 use crate::sys::memory_budget::MemoryBudget;
-use crate::telemetry::served_users::UserFlags;
+use crate::telemetry::served_users::ServedFlag;
 
 /// Maximum size of the headers of a request. The largest headers are authentication tokens.
 const HEADER_BYTES_MAX: u32 = 64 << 10;
@@ -249,6 +249,14 @@ impl HandshakeContext {
         }
     }
 
+    /// Counts a handshake that TLS has ended. A client that only disconnects was not refused.
+    fn count_rejection(&self, name: &str, error: &io::Error) {
+        if let (Some(provider), Some(from), io::ErrorKind::InvalidData) = (&self.provider, self.from, error.kind()) {
+            let refused = &provider.metrics().requests.refused;
+            refused.reject(name, from, error, clock::monotonic());
+        }
+    }
+
     /// Counts a failed handshake, unless it is that of a stranger, such as a scanner.
     fn count_failure(&self, started: Instant) {
         let (Some(provider), Some(from)) = (&self.provider, self.from) else {
@@ -265,7 +273,7 @@ impl HandshakeContext {
         self.workers.as_ref().filter(|it| (it.selects)(first_bytes))
     }
 
-    fn accepted(self, certificate: Option<ClientCertificate>, user: Option<Arc<UserFlags>>) -> ConnectionContext {
+    fn accepted(self, certificate: Option<ClientCertificate>, user: Option<Arc<ServedFlag>>) -> ConnectionContext {
         if self.provider.is_some() {
             self.monitor.identify(Remote::Client(user));
         }
@@ -353,10 +361,12 @@ async fn serve_socket<H, R, B>(
         Ok::<_, io::Error>((client, trusted, stream))
     };
     let started = clock::monotonic();
-    let (client, trusted, mut stream) = match context.finish(handshake).await {
+    let (finished, name) = with_claimed_name(pin!(context.finish(handshake))).await;
+    let (client, trusted, mut stream) = match finished {
         Some(Ok(handshake)) => handshake,
         Some(Err(error)) => {
             tls.log_rejection(from, &error);
+            context.count_rejection(&name, &error);
             return context.count_failure(started);
         }
         None => return context.count_failure(started),

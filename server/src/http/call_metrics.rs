@@ -156,6 +156,12 @@ impl Drop for UnaryCall {
 /// Records the outcome of a call, and its stage durations if it went through the raft log. Logs a slow call.
 fn record_completion(ended: &slow_request::CompletedCall<'_>, code: u32, metrics: &RequestMetrics, slow: Duration) {
     metrics.outcomes.count(ended, Code::from_i32(code.cast_signed()));
+    if code == Code::PermissionDenied as u32
+        && let Some(denial) = ended.trace.denial()
+    {
+        let call = ended.path.rsplit('/').next().unwrap_or_default();
+        metrics.refused.deny(denial, call, ended.remote, ended.at);
+    }
     if ended.trace.is_logged() {
         metrics.observe_stages(ended.trace, ended.at);
     }
@@ -253,6 +259,9 @@ impl StreamCall {
     /// Counts a response message of this size.
     pub(super) fn record_sent(&self, bytes: usize) {
         self.sent_bytes.inc_by(bytes as u64);
+        if let Some(OpenCall(monitor)) = &self.completion.open {
+            monitor.mark_served();
+        }
         if let Some(counts) = &self.completion.counts {
             counts.messages_sent.inc();
         }

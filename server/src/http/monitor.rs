@@ -14,11 +14,10 @@ use tokio_util::either::Either;
 use super::listener::{Connection, KEEPALIVE_SECONDS};
 use crate::sys::tcp_info::{self, TcpInfo};
 use crate::telemetry::recent_traffic::SegmentCounts;
-use crate::telemetry::served_users::{PAUSE_MAX, UserFlags};
+use crate::telemetry::served_users::ServedFlag;
 
 /// How often the socket of a client is examined. There can be tens of thousands.
 const USER_INTERVAL: Duration = Duration::from_secs(15);
-const _: () = assert!(2 * USER_INTERVAL.as_secs() <= PAUSE_MAX.as_secs());
 /// Likewise for the two streams to a member.
 const PEER_INTERVAL: Duration = Duration::from_secs(1);
 /// A host that has been silent for longer has not acknowledged a keepalive probe.
@@ -30,8 +29,8 @@ const HARMFUL_WAIT: Duration = Duration::from_millis(190);
 /// The other end of a connection.
 #[derive(Debug)]
 pub(crate) enum Remote {
-    /// With the flags of its user, if it has a certificate.
-    Client(Option<Arc<UserFlags>>),
+    /// With the flag of its user, if it has a certificate.
+    Client(Option<Arc<ServedFlag>>),
     Peer(Arc<SegmentCounts>),
 }
 
@@ -119,9 +118,8 @@ impl MonitoredConnection {
         let Some(Remote::Client(Some(user))) = self.monitor.remote.get() else {
             return;
         };
-        if info.is_some_and(|info| info.silence > SILENCE_MAX) {
-            user.mark_connection_lost();
-        } else if self.monitor.open_calls.load(Ordering::Relaxed) > 0 {
+        let is_alive = info.is_none_or(|info| info.silence <= SILENCE_MAX);
+        if is_alive && self.monitor.open_calls.load(Ordering::Relaxed) > 0 {
             user.mark_served();
         }
     }

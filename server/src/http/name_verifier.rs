@@ -8,7 +8,10 @@ use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use x509_parser::prelude::{FromDer, X509Certificate};
 
+use super::client_certificate::note_claimed_name;
+use super::tls::common_name;
 use crate::config::TlsSettings;
 
 /// Verifies the chain first, then the names.
@@ -24,6 +27,12 @@ impl AllowedNameVerifier {
     }
 }
 
+fn note_rejected(certificate: &CertificateDer<'_>) {
+    if let Ok((_, parsed)) = X509Certificate::from_der(certificate) {
+        note_claimed_name(common_name(&parsed));
+    }
+}
+
 impl ClientCertVerifier for AllowedNameVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.chain_verifier().root_hint_subjects()
@@ -35,13 +44,13 @@ impl ClientCertVerifier for AllowedNameVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self
-            .chain_verifier()
-            .verify_client_cert(end_entity, intermediates, now)?;
+        let verified = self.chain_verifier().verify_client_cert(end_entity, intermediates, now);
+        let verified = verified.inspect_err(|_| note_rejected(end_entity))?;
         match self.settings.check_allowed_names(end_entity) {
             Ok(_) => Ok(verified),
             Err(reason) => {
                 tracing::warn!(reason, "rejected a certificate without an allowed name");
+                note_rejected(end_entity);
                 Err(CertificateError::NotValidForName.into())
             }
         }

@@ -25,7 +25,7 @@ use super::trusted_client::{LoadedVerifier, TrustedClient};
 use crate::config::{TlsSettings, cipher_suite};
 use crate::sys::clock;
 use crate::telemetry::client_certificates::{ClientCertificates, Validity};
-use crate::telemetry::served_users::{ServedUsers, UserFlags};
+use crate::telemetry::served_users::{ServedFlag, ServedUsers};
 
 /// The ALPN protocols that a listener offers. gRPC needs `h2`.
 const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
@@ -166,17 +166,15 @@ impl Tls {
         self.settings.check_allowed_names(leaf)
     }
 
-    /// The flags of the user with this certificate, if the listener records its users.
+    /// The flag of the user with this certificate, if the listener records its users.
     pub(super) fn connect_user(
         &self,
         certificate: Option<&ClientCertificate>,
         from: Option<SocketAddr>,
-    ) -> Option<Arc<UserFlags>> {
-        self.served_users.as_ref()?.connect(
-            &certificate?.common_name,
-            from.map(|from| from.ip()),
-            clock::monotonic(),
-        )
+    ) -> Option<Arc<ServedFlag>> {
+        self.served_users
+            .as_ref()?
+            .connect(&certificate?.common_name, from.map(|from| from.ip()))
     }
 
     /// Takes over the certificate of a completed handshake. `verifier` is the one that came with its acceptor.
@@ -360,7 +358,7 @@ impl TlsSettings {
 }
 
 /// If there are several common names, the last one wins, as in etcd.
-fn common_name<'c>(certificate: &'c X509Certificate<'_>) -> &'c str {
+pub(super) fn common_name<'c>(certificate: &'c X509Certificate<'_>) -> &'c str {
     let last = certificate.subject().iter_common_name().last();
     last.and_then(|name| name.as_str().ok()).unwrap_or("")
 }

@@ -43,7 +43,11 @@ pub(super) async fn probe(shared: Arc<TransportState>, peer: Arc<Peer>) {
         let metrics = shared.metrics();
         metrics.record_round_trip(peer.id, probe_result.round_trip);
         let has_warned = last_warning.is_some_and(|at| clock::monotonic() - at < CLOCK_WARNING_INTERVAL);
-        if probe_result.clock_difference > CLOCK_DIFFERENCE_MAX && !has_warned {
+        // The peer may have read its clock at any time within the round trip.
+        let certain_difference = probe_result
+            .clock_difference
+            .saturating_sub(probe_result.round_trip / 2);
+        if certain_difference > CLOCK_DIFFERENCE_MAX && !has_warned {
             last_warning = Some(clock::monotonic());
             tracing::warn!(
                 peer = %peer.id,

@@ -5,8 +5,8 @@
 //! member/client-certificates    a JSON array of StoredCertificate
 //! ```
 //!
-//! Without these files, a restart would hide an application that is locked out, or an idle one whose certificate expires or
-//! comes from a CA that is being replaced. The member serves without them, so a failed read or write is only logged.
+//! Without these files, a restart would hide when an application was last served, and that the certificate of an idle one
+//! expires or comes from a CA that is being replaced. The member serves without them, so a failed read or write is only logged.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ pub(crate) async fn run(member: &LocalMember, data_dir: &Path) {
     tokio::join!(
         keep(
             data_dir.join("member/served-users"),
-            |stored| users.resume(stored),
+            |stored| users.resume(stored, clock::monotonic()),
             || users.to_stored(clock::monotonic())
         ),
         keep(

@@ -5,10 +5,8 @@ use std::time::Duration;
 use crate::handle::local_member::LocalMember;
 use crate::sys::clock;
 use crate::telemetry::recent_traffic::Sample;
-use crate::telemetry::served_users::PAUSE_MAX;
 
 const INTERVAL: Duration = Duration::from_secs(5);
-const _: () = assert!(4 * INTERVAL.as_secs() <= PAUSE_MAX.as_secs());
 /// The lateness of a timer with this period shows for how long the process has not run.
 const TICK: Duration = Duration::from_millis(500);
 /// A busy machine can delay a timer by this much without harm to the clients.

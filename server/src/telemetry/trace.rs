@@ -14,6 +14,8 @@ use bytes::Bytes;
 use consensus::{Entry, Index};
 use proto::etcdserverpb::{RangeRequest, TxnRequest};
 
+use super::refused_clients::Denial;
+
 /// The stages of a call, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
@@ -138,6 +140,8 @@ pub(crate) struct Trace {
     applied: AtomicU64,
     request: OnceLock<TracedRequest>,
     outcome: AtomicI64,
+    /// It is boxed, because nearly no call has one.
+    denial: OnceLock<Box<Denial>>,
 }
 
 tokio::task_local! {
@@ -167,6 +171,7 @@ impl Trace {
             applied: AtomicU64::new(0),
             request: OnceLock::new(),
             outcome: AtomicI64::new(0),
+            denial: OnceLock::new(),
         }
     }
 
@@ -191,6 +196,15 @@ impl Trace {
     /// The request of the call, if it was recorded.
     pub(crate) fn request(&self) -> Option<&TracedRequest> {
         self.request.get()
+    }
+
+    /// Records which permission the caller lacks. Only the first is kept, and it counts only if the call is denied.
+    pub(crate) fn record_denial(&self, denial: Denial) {
+        self.denial.get_or_init(|| Box::new(denial));
+    }
+
+    pub(crate) fn denial(&self) -> Option<&Denial> {
+        self.denial.get().map(Box::as_ref)
     }
 
     /// Records the outcome: a number of keys, or for a transaction whether its compares held.

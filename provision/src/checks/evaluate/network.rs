@@ -10,7 +10,7 @@ use super::{micros, millis, unknown};
 use crate::checks::addresses::{NameOwner, ResolvedName};
 use crate::checks::data::DataState;
 use crate::checks::finding::{Finding, Verdict};
-use crate::checks::firewall::{Firewall, FirewallManager};
+use crate::checks::firewall::Firewall;
 use crate::checks::measure::Measurements;
 use crate::checks::peers::{PathMtu, PeerLink};
 use crate::client::srv::SrvTarget;
@@ -41,39 +41,16 @@ fn reachable(measured: &Measurements) -> impl Iterator<Item = &PeerLink> {
 pub(super) fn firewall(measured: &Measurements) -> Finding {
     const THRESHOLD: &str = "open for clients and members";
     let id = CheckId::NetFirewall;
-    let (manager, closed) = match &measured.firewall {
-        Firewall::Absent => {
-            let value = "no rule is known to close them";
-            return Finding::new(id, Verdict::Ok, value, THRESHOLD);
-        }
+    match &measured.firewall {
+        Firewall::Open => Finding::new(id, Verdict::Ok, "no rule is known to close them", THRESHOLD),
         Firewall::Closed(filter, ports) => {
             let ports = Vec::from_iter(ports.iter().map(u16::to_string)).join(", ");
             let value = format!("{} closes {ports}", filter.name());
-            return Finding::new(id, Verdict::Warn, value, THRESHOLD)
-                .advice(format!("{} to them", filter.action("other hosts")));
+            Finding::new(id, Verdict::Warn, value, THRESHOLD)
+                .advice(format!("{} to them", filter.action("other hosts")))
         }
-        Firewall::Unreadable(manager) => {
-            let why = format!("{} does not list its rules", manager.name());
-            return unknown(id, THRESHOLD, &why).advice("run the check as root");
-        }
-        Firewall::Active(manager, closed) => (manager, closed),
-    };
-    let name = manager.name();
-    if closed.is_empty() {
-        let value = format!("{name} allows them");
-        return Finding::new(id, Verdict::Ok, value, THRESHOLD);
+        Firewall::Unreadable(why) => unknown(id, THRESHOLD, why).advice("run the check as root"),
     }
-    let ports: Vec<String> = closed.iter().map(u16::to_string).collect();
-    let mut commands: Vec<String> = closed.iter().map(|port| manager.open_port_command(*port)).collect();
-    if *manager == FirewallManager::Firewalld {
-        commands.push("firewall-cmd --reload".to_owned());
-    }
-    let value = format!("{name} closes {}", ports.join(", "));
-    let advice = format!(
-        "open them, if other hosts need to reach them: {}",
-        commands.join(" && ")
-    );
-    Finding::new(id, Verdict::Warn, value, THRESHOLD).advice(&advice)
 }
 
 pub(super) fn reach(measured: &Measurements) -> Finding {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::*;
 use crate::checks::baseline::{Baseline, Percentiles};
 use crate::checks::data::DataState;
-use crate::checks::firewall::{Firewall, FirewallManager};
+use crate::checks::firewall::Firewall;
 use crate::checks::fsync::FsyncRound;
 use crate::checks::machine::{Machine, Virtualization};
 use crate::checks::measure_error::MeasureError;
@@ -15,6 +15,7 @@ use crate::config::ByteSize;
 use crate::desired::space::DiskUsage;
 use crate::host::clock::sync::ClockSync;
 use crate::host::disk::device::{Filesystem, LeafDevice, LeafKind, PathStorage, Scheduler};
+use crate::host::network::admission::Filter;
 
 const DEV: &str = "profile = \"dev\"\n";
 
@@ -54,7 +55,7 @@ pub(in crate::checks) fn healthy_host() -> Measurements {
             number: 2379,
             usage: PortUse::Free,
         }]),
-        firewall: Firewall::Absent,
+        firewall: Firewall::Open,
         data: DataState::Empty,
         peers: Vec::new(),
         names: Vec::new(),
@@ -430,12 +431,17 @@ fn taken_port_firewall_and_bad_data_dir_are_reported() {
     check(CheckId::NetPorts, Verdict::Fail, port(taken));
     check(CheckId::NetPorts, Verdict::Unknown, |m| m.ports = None);
     let firewall = |found| move |m: &mut Measurements| m.firewall = found;
-    let ufw = FirewallManager::Ufw;
     let id = CheckId::NetFirewall;
-    let closing = |ports| firewall(Firewall::Active(ufw, ports));
-    check(id, Verdict::Ok, closing(vec![]));
-    check(id, Verdict::Warn, closing(vec![2380]));
-    check(id, Verdict::Unknown, firewall(Firewall::Unreadable(ufw)));
+    check(
+        id,
+        Verdict::Warn,
+        firewall(Firewall::Closed(Filter::Ruleset, vec![2380])),
+    );
+    check(
+        id,
+        Verdict::Unknown,
+        firewall(Firewall::Unreadable("no access".to_owned())),
+    );
     for (state, expected) in [
         (DataState::Member, Verdict::Ok),
         (DataState::Incomplete("the log"), Verdict::Fail),

@@ -24,6 +24,16 @@ const SAMPLES: u32 = 32;
 /// kube-apiserver writes this key with each compaction.
 const KUBERNETES_COMPACTION_KEY: &[u8] = b"compact_rev_key";
 
+/// A user and a password.
+#[derive(Clone)]
+pub(super) struct Login(String, String);
+
+impl std::fmt::Debug for Login {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
 impl MemberClient {
     /// Gets a token for the status and the measurements, instead of a certificate's user.
     pub(crate) fn log_in(&mut self, name: &str, password: &str) -> Result<(), MemberError> {
@@ -38,7 +48,16 @@ impl MemberClient {
             .parse()
             .map_err(|_| self.implausible("a token that is not ASCII"))?;
         self.token = Some(token);
+        self.login = Some(Login(name.to_owned(), password.to_owned()));
         Ok(())
+    }
+
+    /// Replaces the token, if there is one. It may have expired during an observation.
+    pub(crate) fn log_in_again(&mut self) -> Result<(), MemberError> {
+        self.token = None;
+        self.login
+            .take()
+            .map_or(Ok(()), |Login(name, password)| self.log_in(&name, &password))
     }
 
     /// The member's own record, which ends with a new sample. `None` if it runs etcd or an earlier release.
@@ -99,6 +118,7 @@ impl MemberClient {
             Ok(Response::new(()))
         };
         self.call("Watch.Watch", duration + READ_TIMEOUT, following)?;
+        self.log_in_again()?;
 
         // A member without a leader sends no events, and must not pass for an idle one.
         self.check_linearizable_read()?;

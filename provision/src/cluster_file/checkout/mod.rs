@@ -28,17 +28,24 @@ pub(crate) fn undone<'a>(history: &'a History, file: &'a ClusterFile) -> Vec<Und
         return undone;
     };
 
-    // A file with only new values needs no git, so a failure of git does not stop it.
+    // Git has shown the last deployment's commit, so a failure now must not let an older file pass.
+    let problem = checkout.problem();
     if undone.is_empty() {
-        let origin = checkout.origin_if_older(last).unwrap_or_default();
+        let origin = match problem {
+            Some(why) => last.commit.is_some().then_some(Origin::GitFailed(why)),
+            None => checkout
+                .origin_if_older(last)
+                .unwrap_or_else(|error| Some(Origin::GitFailed(one_line(&error)))),
+        };
         return Vec::from_iter(origin.map(|origin| last.undone_by_older(file, origin)));
     }
 
-    let origin = checkout.origin(last).unwrap_or_else(|error| {
-        // Git's message has the remedy, as for a directory of another owner.
-        let words = error.to_string();
-        Origin::GitFailed(Vec::from_iter(words.split_whitespace()).join(" "))
-    });
+    let origin = match problem {
+        Some(why) => Origin::GitFailed(why),
+        None => checkout
+            .origin(last)
+            .unwrap_or_else(|error| Origin::GitFailed(one_line(&error))),
+    };
     for undone in &mut undone {
         undone.origin = origin.clone();
     }
@@ -46,11 +53,21 @@ pub(crate) fn undone<'a>(history: &'a History, file: &'a ClusterFile) -> Vec<Und
 }
 
 /// The commit that last changed the file or a parent, unless they have uncommitted changes. It is not `HEAD`, which may
-/// be on a branch that is never merged. A deployment does not need git, so its failure only leaves the commit unknown.
+/// be on a branch that is never merged. A failure of git leaves the commit unknown, and [`problem`] reports it.
 pub(crate) fn commit_of(file: &ClusterFile) -> Option<Commit> {
     let checkout = Checkout::of(file)?;
     let newest = checkout.versions(1).ok()?.pop()?;
     checkout.has(&newest, &file.entries).then_some(newest)
+}
+
+/// Why git cannot tell the commit of a file that is in a repository.
+pub(crate) fn problem(file: &ClusterFile) -> Option<String> {
+    Checkout::of(file)?.problem()
+}
+
+/// Git's message has the remedy, as for a directory of another owner.
+fn one_line(error: &SubprocessError) -> String {
+    Vec::from_iter(error.to_string().split_whitespace()).join(" ")
 }
 
 struct Checkout<'a> {
@@ -66,6 +83,32 @@ impl<'a> Checkout<'a> {
         let paths: Vec<PathBuf> = paths.collect::<Option<_>>()?;
         let is_versioned = paths.first()?.ancestors().any(|dir| dir.join(".git").exists());
         is_versioned.then_some(Checkout { file, paths })
+    }
+
+    fn problem(&self) -> Option<String> {
+        let is_unreadable = || {
+            let changes = self
+                .git()
+                .args(["status", "--porcelain", "--"])
+                .args(&self.paths)
+                .run()?;
+            if !changes.stdout.is_empty() {
+                return Ok(false);
+            }
+            Ok(self
+                .versions(1)?
+                .pop()
+                .is_some_and(|newest| !self.has(&newest, &self.file.entries)))
+        };
+        match is_unreadable() {
+            Ok(false) => None,
+            Ok(true) => Some(
+                "its commit lacks these settings; the file and its parents must be in one repository, without a submodule \
+                 or a filter"
+                    .to_owned(),
+            ),
+            Err(error) => Some(one_line(&error)),
+        }
     }
 
     fn origin(&self, deployed: &Deployment) -> Result<Origin, SubprocessError> {
@@ -181,6 +224,8 @@ impl<'a> Checkout<'a> {
 
 fn git_in(dir: &Path) -> Subprocess {
     // A partial clone fetches old files on demand.
-    let git = Subprocess::new("git").env("GIT_TERMINAL_PROMPT", "0");
+    let git = Subprocess::new("git")
+        .env("GIT_TERMINAL_PROMPT", "0")
+        .env("GIT_OPTIONAL_LOCKS", "0");
     git.arg("-C").arg(dir).arg("--literal-pathspecs")
 }

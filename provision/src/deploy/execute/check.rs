@@ -16,8 +16,8 @@ use crate::host::records::deployed;
 use crate::output::StepStatus;
 use crate::remote::Progress;
 
-/// Checks that only warn on a single host, whose peers may be set up later. Here all hosts must work together.
-const REQUIRED_FOR_NEW_MEMBERS: [CheckId; 2] = [CheckId::NetReach, CheckId::NetFirewall];
+/// It only warns on a single host, whose peers may be set up later. Here all hosts must work together.
+const REQUIRED_FOR_NEW_MEMBERS: CheckId = CheckId::NetReach;
 const OF_CERTIFICATES: [CheckId; 4] = [
     CheckId::NameSan,
     CheckId::TlsFiles,
@@ -99,7 +99,7 @@ fn judge(
     // The host cannot reach those that the run does without, and must not wait for them.
     let has_all_hosts = context.remotes.len() == context.file.hosts.len();
     let is_strict = has_all_hosts && !host.state.has_data && host.spec().profile == Profile::Prod;
-    let is_required = |check: &str| is_strict && REQUIRED_FOR_NEW_MEMBERS.iter().any(|id| id.name() == check);
+    let is_required = |check: &str| is_strict && check == REQUIRED_FOR_NEW_MEMBERS.name();
 
     // A stopped member may have missed a renewal. The later steps give it certificates before it starts.
     let gets_certificates =

@@ -20,6 +20,7 @@ use crate::host::network::addresses::own_addresses;
 use crate::host::os_update::kernel_fallback;
 use crate::host::{RealHost, ServerBinary, check_data_disk, file_error, has_data, server_damage};
 use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
+use crate::invocation::prepare::list_drop_ins;
 use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::maintenance::commands::upgrade;
 use crate::output::Output;
@@ -286,20 +287,13 @@ fn query_access(spec: &Spec, state: &mut HostState) -> Result<AccessState, Membe
 
 /// The files of the configuration, in the order in which they are merged.
 pub(crate) fn config_files() -> Result<Vec<ConfigFile>, CommandError> {
-    let in_dir = |dir| {
-        let mut files: Vec<String> = std::fs::read_dir(dir)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|it| it.path().display().to_string())
-            .collect();
-        files.retain(|path| path.ends_with(".toml"));
-        files.sort();
-        files
-    };
-    let main = vec![paths::CONFIG_FILE.to_owned()];
+    let (image, drop_ins) = (
+        list_drop_ins(paths::IMAGE_LAYERS.into())?,
+        list_drop_ins(paths::CONFIG_LAYERS.into())?,
+    );
     let mut files = Vec::new();
-    for path in [in_dir(paths::IMAGE_LAYERS), main, in_dir(paths::CONFIG_LAYERS)].concat() {
+    for path in [image, vec![paths::CONFIG_FILE.into()], drop_ins].concat() {
+        let path = path.display().to_string();
         match std::fs::read_to_string(&path) {
             Ok(text) => files.push(ConfigFile { path, text }),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}

@@ -152,10 +152,11 @@ impl Workload {
 
     /// The advised quota for a database that needs `least`.
     fn quota_for(&self, least: ByteSize) -> ByteSize {
-        let for_file = sufficient_quota(ByteSize::from_bytes(self.record.file_bytes));
+        let needed = self.record.file_bytes.max(self.series().peak_bytes());
+        let for_file = sufficient_quota(ByteSize::from_bytes(needed));
         let floor = match self.quota() {
             None => QUOTA_DEFAULT.max(for_file),
-            // A quota is lowered only so far that the present file still has room.
+            // A quota is lowered only so far that the present file and the recent peak still have room.
             Some(present) if self.is_week_observed() => present.min(QUOTA_DEFAULT.max(for_file)),
             Some(present) if least <= present && !self.is_full() => present,
             Some(present) => present.max(QUOTA_DEFAULT),

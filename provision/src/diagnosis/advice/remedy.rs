@@ -1,4 +1,4 @@
-//! The step that a rule proposes, before its plan is known.
+//! The step that a rule proposes.
 
 use super::{Look, Permits, Step};
 use crate::command::{CommandError, Hint};
@@ -97,15 +97,6 @@ impl Remedy {
     pub(in crate::diagnosis) fn hints_of(mut self, refusal: &CommandError) -> Remedy {
         let hints = refusal.hints().iter().cloned();
         self.alternatives.extend(hints.map(Alternative::Hint));
-        self
-    }
-
-    /// Keeps what a person had to do before `refused`, unless this remedy has an action of its own, and its evidence.
-    pub(super) fn in_place_of(mut self, refused: Remedy) -> Remedy {
-        self.action = self.action.or(refused.action);
-        let is_text = |other: &Alternative| matches!(other, Alternative::Hint(_));
-        self.alternatives
-            .extend(refused.alternatives.into_iter().filter(is_text));
         self
     }
 

@@ -8,7 +8,7 @@ use crate::paths::SERVICE_ACCOUNT;
 /// The cluster's file, for a command that runs on the operator's machine. Without one, it runs on a host.
 type ClusterFile = Option<String>;
 
-/// A command that changes nothing, and so needs no plan.
+/// A command that changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Look {
     Status(ClusterFile),

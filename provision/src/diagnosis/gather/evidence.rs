@@ -214,7 +214,7 @@ mod tests {
             addresses: hosts.into_iter().map(|host| [10, 0, 0, host].into()).collect(),
             ..ServedUser::default()
         });
-        let blocking = |address| (address == IpAddr::from([10, 0, 0, 1])).then_some(Filter::Route);
+        let blocking = |address| (address == IpAddr::from([10, 0, 0, 1])).then_some(Filter::Ruleset);
         let names = blocked_clients(users, blocking).into_iter().map(|client| client.name);
         assert_eq!(Vec::from_iter(names), ["blocked"]);
     }

@@ -26,7 +26,6 @@ use crate::host::disk::measure::existing_ancestor;
 use crate::host::maintenance::{LastDefrag, RunHistory};
 use crate::host::network::addresses::missing_address;
 use crate::host::records::deployed;
-use crate::host::records::last_start::SinceLastStart;
 use crate::host::systemd::UnitReport;
 use crate::host::systemd::drop_in_origin::adds_condition;
 use crate::host::systemd::unit_files::read_text;
@@ -131,11 +130,6 @@ pub(super) fn taken_port(spec: &Spec, server: &UnitReport) -> Option<String> {
         None => server.is_enabled || server.failure.is_some(),
     };
     is_not_listening.then(|| checks::taken_port(spec))?
-}
-
-pub(super) fn untried_drop_in(since: &Observed<SinceLastStart>) -> Observed<Option<String>> {
-    let mut paths = since.as_ref()?.changes.iter().map(|change| &change.path);
-    Ok(paths.find(|path| path.contains(".d/")).cloned())
 }
 
 pub(super) fn first_boot() -> Option<FirstBoot> {
@@ -267,6 +261,10 @@ pub(super) fn obstacles(spec: &Spec, taken_port: Option<String>, to_start: Obsta
 pub(super) fn obstacles_to_start(observer: Observer<'_>, process: Option<u32>, denied: Vec<DeniedPath>) -> Obstacles {
     let Observer { spec, dirs } = observer;
     let process_status = process.and_then(|process| std::fs::read_to_string(format!("/proc/{process}/status")).ok());
+    let process_field = |name: &str| {
+        let mut lines = process_status.as_deref()?.lines();
+        lines.find_map(|line| line.strip_prefix(name)?.split_whitespace().next())
+    };
 
     // Nobody can mount a disk that was erased.
     let has_inactive_mount = has_inactive_mount(dirs);
@@ -285,7 +283,10 @@ pub(super) fn obstacles_to_start(observer: Observer<'_>, process: Option<u32>, d
         dirs_with_wrong_owner: dirs_with_wrong_owner(dirs),
         unreadable_files: denied_paths.filter(is_in_tls_dir).collect(),
         denied,
-        is_suspended: process_status.is_some_and(|status| status.contains("\nState:\tT")),
+        is_suspended: process_field("State:") == Some("T"),
+        debugger: process_field("TracerPid:")
+            .filter(|_| process_field("State:") == Some("t"))
+            .and_then(|tracer| tracer.parse().ok()),
         is_disk_unmounted: (is_data_disk_unmounted(spec) && has_data(spec)) || awaits_mount,
         missing_file_systems,
         file_system_error,

@@ -428,6 +428,7 @@ fn parse_conditions(status: &MemberStatus, mut reported: ConditionsResponse) -> 
         clients: clients.collect(),
         traffic: reported.traffic.iter().map(Into::into).collect(),
         served: reported.served.iter().map(Into::into).collect(),
+        refused: reported.refused.iter().map(Into::into).collect(),
     }
 }
 

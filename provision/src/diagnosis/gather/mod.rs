@@ -29,11 +29,12 @@ use crate::checks::{self, DataState, data_state};
 use crate::client::net::{NoResponse, Reason};
 use crate::command::{CommandError, Failure};
 use crate::config::{Spec, Stage};
+use crate::host::Target;
 use crate::host::facts::recorded_state;
 use crate::host::os_update::kernel_fallback;
-use crate::host::records::last_start;
 use crate::host::records::state::State;
 use crate::host::systemd::UnitReport;
+use crate::host::systemd::server_unit::ServerUnitFiles;
 use crate::host::{MemberDirs, RealHost, ServerBinary, systemd};
 use crate::invocation::prepare::Configurations;
 use crate::membership::repair::LastRepair;
@@ -107,8 +108,8 @@ impl<'a> Observer<'a> {
         // The command that is about to change the cluster may be the one that closes a record.
         let commands = (!matches!(scope, Scope::BeforeChange)).then(|| commands::read(&mut errors));
         let state = errors.keep(read_state()).unwrap_or_default();
-        let since_last_start =
-            has_systemd.then(|| last_start::compare(&state, self.dirs.data).map_err(|error| error.to_string()));
+        let unit_files =
+            has_systemd.then(|| ServerUnitFiles::read(&Target::Live, &state).map_err(|error| error.to_string()));
         let stage = state.cluster.as_ref().map(|record| record.stage);
         let has_served = stage.map_or(state.has_had_store == Some(true), |stage| stage == Stage::Member);
         let deployed_users = is_full.then(|| errors.keep(evidence::deployed_users())?).flatten();
@@ -166,7 +167,6 @@ impl<'a> Observer<'a> {
                 commit_time,
                 crashes: crashes.map(Part::wait),
                 denied: denied.clone(),
-                untried_drop_in: since_last_start.as_ref().map(host::untried_drop_in),
                 access,
                 operation: operation.and_then(Part::wait),
                 is_in_bucket: bucket.clone().map(|bucket| bucket?.has_backup),
@@ -227,7 +227,7 @@ impl<'a> Observer<'a> {
             probe: Some(members.probe),
             units,
             obstacles: host::obstacles(spec, taken_port, to_start),
-            since_last_start,
+            unit_files,
             disks: files.disks,
             full_mounts,
             certificates: files.certificates,

@@ -129,7 +129,7 @@ impl Situation {
         };
         let remedy = match &self.file {
             Some(file) => Remedy::new(Step::deploy(file)),
-            None => Remedy::new(Step::RenewCertificates { all: false }).on(&[member]),
+            None => self.renewal(member),
         };
         Some(Finding::on(
             &member.name,
@@ -221,7 +221,7 @@ impl Situation {
             Renewal::Operator => self.check_again_after("install new files"),
             Renewal::Rotation => Remedy::new(Step::RotateCa(self.file.clone())),
 
-            Renewal::ThisHost | Renewal::Signer => Remedy::new(Step::RenewCertificates { all: false }).on(&[member]),
+            Renewal::ThisHost | Renewal::Signer => self.renewal(member),
         };
         if is_rejected && remedy.action.is_none() {
             remedy = remedy.after("put the cluster's ca.crt back, if it was replaced");
@@ -229,10 +229,13 @@ impl Situation {
         Some(Finding::on(&member.name, state, cause, effect, remedy).detail(detail))
     }
 
-    /// Why `provision pki renew` would fail on some host, and the one remedy for all hosts.
-    pub(in crate::diagnosis) fn renewal_obstacle(&self) -> Option<(&'static str, Remedy)> {
-        let reason = self.observations().find_map(why_renewal_fails)?;
-        Some((reason, self.reissue()))
+    /// If one host cannot renew, the remedy for all hosts brings them their certificates.
+    fn renewal(&self, member: &Member) -> Remedy {
+        if self.observations().any(|host| why_renewal_fails(host).is_some()) {
+            self.reissue()
+        } else {
+            Remedy::new(Step::RenewCertificates { all: false }).on(&[member])
+        }
     }
 
     /// A deployment brings certificates to a host over SSH, and the CA's key.

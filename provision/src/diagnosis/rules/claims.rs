@@ -6,12 +6,12 @@ use provision_base::text::list_words;
 
 use super::server::with_log_lines;
 use super::server_log;
-use super::start::{changes, or_undo_suspects, since_last_start, with_suspects};
+use super::start::{or_undo_suspects, with_suspects};
 use crate::applications::{AccessRules, ManagedUser, WantedAccess, compare_access, implied_users};
 use crate::diagnosis::evidence::{Access, Claim, Evidence, JudgedClaim, Verdict};
 use crate::diagnosis::observation::{Cure, Drift, Observed};
 use crate::diagnosis::{
-    BackupAge, Condition, Diagnosis, Finding, Look, Member, Observation, Permits, Remedy, Situation, State, Step,
+    BackupAge, Diagnosis, Finding, Look, Member, Observation, Permits, Remedy, Situation, State, Step,
 };
 
 /// A server that has crashed this often within the window is in a crash loop. Fewer crashes may have separate causes.
@@ -49,7 +49,7 @@ impl Claim {
             Claim::Commits => &[DataLost, QuorumLost, Stopped, NoLeader, WritesRefused, WritesStalled],
             Claim::StaysUp => &[ServerFailed, Stopped, CrashLoop],
             Claim::CanStart => &[ServerFailed, CannotStart],
-            Claim::Applications => &[AccessDiffers, CertificateExpired, ClockWrong],
+            Claim::Applications => &[AccessDiffers, ClientRefused, CertificateExpired, ClockWrong],
             Claim::Configuration => &[ChangesPending, DeploymentUnfinished],
             Claim::Backups => &[Cloned, RolledBack, BackupFailed, DrillFailed, NoRecentBackup],
             Claim::Readable => &[],
@@ -75,10 +75,7 @@ impl Claim {
                 return Some(Gap::NoSystemd);
             }
             Claim::StaysUp => error_of(evidence.crashes.as_ref()),
-            Claim::CanStart => match changes(observation) {
-                Some(changes) => return Some(Gap::ChangedSinceStart(changes)),
-                None => error_of(evidence.denied.as_ref()).or(error_of(observation.since_last_start.as_ref())),
-            },
+            Claim::CanStart => error_of(evidence.denied.as_ref()).or(error_of(observation.unit_files.as_ref())),
             Claim::Applications => match &evidence.access {
                 Ok(access) if !has_file_users && access.lacks_reference() => return Some(Gap::NoClientRecord),
                 Ok(access) => access.firewall_error.clone(),
@@ -103,7 +100,6 @@ enum Gap {
     NoSystemd,
     NoBackupHere,
     NoClientRecord,
-    ChangedSinceStart(String),
 }
 
 impl Access {
@@ -116,7 +112,7 @@ impl Access {
 impl Gap {
     fn reason(&self) -> &str {
         match self {
-            Gap::Error(why) | Gap::OtherRelease(why) | Gap::ChangedSinceStart(why) => why,
+            Gap::Error(why) | Gap::OtherRelease(why) => why,
             Gap::NoClientRecord => "its last deployment is unfinished, or was not recorded",
             Gap::NoSystemd => "systemd does not run there",
             Gap::NoBackupHere => "it has no backup yet, and does not see those of the other hosts",
@@ -144,6 +140,7 @@ impl Situation {
         }
         if self.serving_clusters().len() == 1 {
             found.extend(self.differing_access());
+            found.extend(self.refused_applications());
             found.extend(self.empty_bucket(&found));
         }
         if let Some(operation) = self.running_operation(&found) {
@@ -173,7 +170,7 @@ impl Situation {
 
     fn judge(&self, claim: Claim, found: &[Finding], doubts: &[(Claim, Finding)]) -> JudgedClaim {
         let refutation = found.iter().find(|finding| claim.is_refuted_by(finding.state));
-        let gap = self.gaps(claim, found).next();
+        let gap = self.gaps(claim).next();
         let verdict = match (refutation, gap) {
             (Some(finding), _) => Verdict::Refuted(finding.summary()),
             (None, Some((member, gap))) => Verdict::Unknown(format!("{}: {}", member.name, gap.reason())),
@@ -186,7 +183,7 @@ impl Situation {
     }
 
     /// The hosts that lack the evidence for `claim`, and why. Without a file, the claims are about this host alone.
-    fn gaps<'a>(&'a self, claim: Claim, found: &'a [Finding]) -> impl Iterator<Item = (&'a Member, Gap)> {
+    fn gaps(&self, claim: Claim) -> impl Iterator<Item = (&Member, Gap)> {
         let count = if self.file.is_some() { self.members.len() } else { 1 };
         let lacks_backup = claim == Claim::Backups && !self.observations().any(knows_backup);
         self.members.iter().take(count).filter_map(move |member| {
@@ -195,11 +192,6 @@ impl Situation {
                 (Some(observation), _) if member.is_serving() => claim
                     .missing_evidence(observation, self.deployed.users.is_some())
                     .or(lacks_backup.then_some(Gap::NoBackupHere))?,
-                (Some(observation), _)
-                    if claim == Claim::CanStart && is_comparable_while_stopped(member, observation, found) =>
-                {
-                    claim.missing_evidence(observation, false)?
-                }
                 _ => Gap::Error("it is not seen to serve".to_owned()),
             };
             Some((member, gap))
@@ -212,8 +204,11 @@ impl Situation {
         let mut seen = Vec::new();
         let mut findings = Vec::new();
         for JudgedClaim { claim, .. } in claims.iter().filter(is_unknown) {
-            for (member, gap) in self.gaps(*claim, found) {
-                if seen.contains(&(&member.name, gap.clone())) {
+            for (member, gap) in self.gaps(*claim) {
+                // A bucket that fails has its own finding.
+                let is_reported =
+                    |finding: &Finding| finding.state == State::Degraded && finding.summary().contains(gap.reason());
+                if seen.contains(&(&member.name, gap.clone())) || found.iter().any(is_reported) {
                     continue;
                 }
                 let remedy = match gap {
@@ -221,9 +216,6 @@ impl Situation {
                     Gap::OtherRelease(_) => self.check_again_after("install one release here and on all hosts"),
                     Gap::NoSystemd => self.check_again_after("check that with whatever runs the server"),
                     Gap::NoClientRecord => self.check_again_after("deploy the cluster's file again"),
-                    Gap::ChangedSinceStart(_) => {
-                        self.check_again_after("undo that change, or try it with a planned restart")
-                    }
                     Gap::NoBackupHere => Remedy::new(Step::start_unit("holdfast-backup")),
                 };
                 let effect = format!("it is unknown whether {}", claim.statement());
@@ -449,13 +441,4 @@ fn crash_loop(member: &Member, observation: &Observation, evidence: &Evidence) -
     let finding = Finding::on(&member.name, State::CrashLoop, cause, effect, remedy.on(&[member]));
     let restarts = format!("{crashes} restarts within {} minutes", CRASH_WINDOW.as_secs() / 60);
     Some(finding.detail(with_suspects(restarts, observation)))
-}
-
-/// Whether the member is only stopped, and has started before. A finding that precedes `State::Unknown` may keep it down.
-fn is_comparable_while_stopped(member: &Member, observation: &Observation, found: &[Finding]) -> bool {
-    let has_cause = |finding: &Finding| finding.state < State::Unknown && finding.hosts.contains(&member.name);
-    member.condition == Condition::Stopped
-        && since_last_start(observation).is_some_and(|since| since.is_recorded)
-        && observation.obstacles.denied.is_empty()
-        && !found.iter().any(has_cause)
 }

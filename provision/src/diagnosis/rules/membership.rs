@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use provision_base::text::list_words;
 
-use super::start::{changes, restore_unit_file, with_suspects};
+use super::start::{restore_unit_file, with_suspects};
 use super::{is_explained, server_log};
 use crate::client::Alarm;
 use crate::client::net::{NoResponse, Reason};
@@ -195,7 +195,13 @@ impl Situation {
             Some(_) => server_log().note("if that lasts"),
             None => Remedy::look(Look::Status(None)),
         };
-        let cause = "the server is still starting or has no leader";
+        let server = member.observation.as_ref().and_then(|observation| observation.server());
+        let cause = match server.map(|server| server.sub_state.as_str()) {
+            Some(state) if state.starts_with("stop") || state.starts_with("final") => {
+                &format!("systemd is stopping the server ({state})")
+            }
+            _ => "the server is still starting or has no leader",
+        };
         let finding = Finding::on(
             &member.name,
             self.state_of_absence(),
@@ -239,16 +245,7 @@ impl Situation {
         };
 
         let is_disabled = server.is_some_and(|server| !server.is_enabled);
-        let changes = observation.and_then(changes);
-        let start = |step| {
-            let start = Remedy::new(step).on(&[member]);
-            // Only a start shows whether the server works with the change.
-            if changes.is_some() {
-                start.after("check that change, and undo it if the start fails")
-            } else {
-                start
-            }
-        };
+        let start = |step| Remedy::new(step).on(&[member]);
         let remedy = if needs_recovery {
             Remedy::new(self.recovery())
         } else if let Some(restore) = observation.and_then(restore_unit_file) {
@@ -265,8 +262,7 @@ impl Situation {
             &self.effect_of_absence(),
             remedy,
         );
-        let disabled = is_disabled.then(|| "its unit is disabled".to_owned());
-        finding.detail(Vec::from_iter(disabled.into_iter().chain(changes)).join("; "))
+        finding.detail(if is_disabled { "its unit is disabled" } else { "" })
     }
 
     /// Every host has reported, and too few have data for a quorum.

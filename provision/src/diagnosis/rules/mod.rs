@@ -5,6 +5,7 @@
 
 mod certificates;
 mod claims;
+mod clients;
 mod clock;
 mod commands;
 mod deployment;
@@ -24,7 +25,6 @@ mod store;
 use provision_base::text::pluralize;
 
 pub(super) use self::claims::CRASH_WINDOW;
-pub(super) use self::start::unmask;
 use super::{Advice, Condition, Diagnosis, Finding, Look, Member, Remedy, Situation, State, Step};
 use crate::command::ShellCommand;
 use crate::config::quorum;
@@ -56,7 +56,7 @@ impl Situation {
         found
     }
 
-    /// Orders the findings, consults the plans of their remedies, and merges those that say the same about several hosts.
+    /// Orders the findings, adds the losses of their remedies, and merges those that say the same about several hosts.
     fn summarize(&self, mut found: Vec<Finding>) -> Diagnosis {
         found.sort_by_key(|finding| finding.state);
         let mut findings: Vec<Finding<Advice>> = Vec::new();

@@ -65,6 +65,11 @@ impl Situation {
                 finding("the server is frozen", Remedy::new(Step::ContinueServer)).detail("a signal has suspended it"),
             );
         }
+        if let Some(debugger) = obstacles.debugger {
+            let remedy = self.check_again_after("detach or end that process");
+            let detail = format!("the process {debugger} holds it, as a debugger does");
+            return Some(finding("the server is frozen", remedy).detail(detail));
+        }
         if server.sub_state == "frozen" {
             return Some(finding("the server is frozen", Remedy::new(Step::ThawServer)));
         }
@@ -106,6 +111,8 @@ impl Situation {
             server_log().note("to look for the cause, which is unknown"),
             observation,
         );
+        let remedy =
+            remedy.hint("if it hangs, systemd's watchdog restarts it; to do that now: systemctl restart holdfast");
         let (cause, effect) = (
             "the server runs but does not respond",
             "it is unknown whether it serves its clients",

@@ -1,4 +1,4 @@
-//! What keeps a server from starting, whether or not a start has failed, and what has changed since it last started.
+//! What keeps a server from starting, whether or not a start has failed.
 
 use nix::errno::Errno;
 use provision_base::text::list_words;
@@ -6,11 +6,8 @@ use provision_base::text::list_words;
 use super::server::has_failed_with;
 use crate::diagnosis::evidence::{AccessFix, DeniedPath};
 use crate::diagnosis::{Condition, Finding, Look, Member, Observation, Remedy, Situation, State, Step};
-use crate::host::records::last_start::SinceLastStart;
+use crate::host::systemd::server_unit::ServerUnitFiles;
 use crate::paths::{SERVER_UNIT, UNIT_DIR};
-
-/// The headline is one line. The report has all changes.
-const CHANGES_SHOWN: usize = 3;
 
 /// With one of these in a drop-in, the access of the service's account says nothing about that of the server.
 const ACCESS_DIRECTIVES: [&str; 5] = [
@@ -22,10 +19,10 @@ const ACCESS_DIRECTIVES: [&str; 5] = [
 ];
 
 /// A certain reason why the next start fails.
-pub(in crate::diagnosis) struct StartObstacle {
-    pub(in crate::diagnosis) cause: String,
+pub(super) struct StartObstacle {
+    pub(super) cause: String,
     pub(super) detail: String,
-    pub(in crate::diagnosis) remedy: Remedy,
+    pub(super) remedy: Remedy,
 }
 
 impl StartObstacle {
@@ -44,7 +41,7 @@ impl StartObstacle {
 
 impl Situation {
     /// `None` if nothing is known. Of a server that runs, only the mask is judged here.
-    pub(in crate::diagnosis) fn start_obstacle(&self, member: &Member) -> Option<StartObstacle> {
+    pub(super) fn start_obstacle(&self, member: &Member) -> Option<StartObstacle> {
         let observation = member.observation.as_ref()?;
         let (server, obstacles) = (observation.server()?, &observation.obstacles);
         let start = Remedy::new(self.start_server());
@@ -86,7 +83,7 @@ impl Situation {
     }
 
     /// Why a serving member would not return after a restart.
-    pub(in crate::diagnosis) fn cannot_start(&self, member: &Member, observation: &Observation) -> Option<Finding> {
+    pub(super) fn cannot_start(&self, member: &Member, observation: &Observation) -> Option<Finding> {
         let denied_files = || {
             let denied = observation.extended.evidence.as_ref()?.denied.as_ref()?;
             let denied = denied.as_ref().ok()?;
@@ -100,18 +97,14 @@ impl Situation {
 }
 
 /// The mask has replaced the unit's file, so the advice that follows writes that again.
-pub(in crate::diagnosis) fn unmask(units: Vec<String>) -> Remedy {
+pub(super) fn unmask(units: Vec<String>) -> Remedy {
     Remedy::new(Step::UnmaskUnits(units)).hint("then run provision status again, for the steps that restore the unit")
 }
 
 /// Without its own file, the server would start with the package's unit, and need a further restart.
 pub(super) fn restore_unit_file(observation: &Observation) -> Option<Remedy> {
     let (drift, path) = (observation.drift()?, format!("{UNIT_DIR}/{SERVER_UNIT}"));
-    let has_changed = since_last_start(observation)?
-        .changes
-        .iter()
-        .any(|change| change.path == path);
-    (has_changed && drift.paths.contains(&path)).then(|| drift.cure())?
+    (unit_files(observation)?.is_altered && drift.paths.contains(&path)).then(|| drift.cure())?
 }
 
 /// The cause and the remedy, if the server may not use its files.
@@ -121,10 +114,7 @@ fn lack_of_access(observation: &Observation) -> Option<(String, Remedy)> {
         server.errno.is_none() || has_failed_with(observation, &[Errno::EACCES, Errno::EPERM])
     } else {
         // Without a failure, only the kernel's refusal counts: a file of another owner may do no harm.
-        let drop_ins = since_last_start(observation)
-            .into_iter()
-            .flat_map(|since| &since.drop_ins);
-        let mut directives = drop_ins.flat_map(|(_, directives)| directives);
+        let mut directives = drop_ins(observation).iter().flat_map(|(_, directives)| directives);
         let has_other_access = directives.any(|name| ACCESS_DIRECTIVES.contains(&name.as_str()));
         !server.is_active && !obstacles.denied.is_empty() && !has_other_access
     };
@@ -175,18 +165,13 @@ fn access_remedy(observation: &Observation, denied: &[DeniedPath]) -> Option<(St
     Some((words, remedy))
 }
 
-pub(super) fn since_last_start(observation: &Observation) -> Option<&SinceLastStart> {
-    observation.since_last_start.as_ref()?.as_ref().ok()
+fn unit_files(observation: &Observation) -> Option<&ServerUnitFiles> {
+    observation.unit_files.as_ref()?.as_ref().ok()
 }
 
-/// A clause that names the changes since the last successful start, if there are any.
-pub(super) fn changes(observation: &Observation) -> Option<String> {
-    let changes = &since_last_start(observation)?.changes;
-    let mut shown = Vec::from_iter(changes.iter().take(CHANGES_SHOWN).map(ToString::to_string));
-    if changes.len() > CHANGES_SHOWN {
-        shown.push(format!("{} more", changes.len() - CHANGES_SHOWN));
-    }
-    (!shown.is_empty()).then(|| format!("changed since the last good start: {}", list_words(&shown)))
+/// The operator's drop-ins, each with its directives.
+fn drop_ins(observation: &Observation) -> &[(String, Vec<String>)] {
+    unit_files(observation).map_or(&[], |files| &files.drop_ins)
 }
 
 /// What a person must do about a cause that is only likely, if the operator has changed the unit.
@@ -199,17 +184,13 @@ pub(super) fn or_undo_suspects(action: &str, observation: &Observation) -> Strin
 }
 
 pub(super) fn has_suspects(observation: &Observation) -> bool {
-    since_last_start(observation).is_some_and(|since| !since.changes.is_empty() || !since.drop_ins.is_empty())
+    !drop_ins(observation).is_empty()
 }
 
-/// The detail of a failure whose cause is unknown: `symptom`, the changes, and the operator's other drop-ins.
+/// The detail of a failure whose cause is unknown: `symptom`, and the operator's drop-ins.
 pub(super) fn with_suspects(symptom: impl std::fmt::Display, observation: &Observation) -> String {
-    let changes = changes(observation).unwrap_or_default();
-    let mut clauses = vec![symptom.to_string(), changes.clone()];
-    let drop_ins = since_last_start(observation)
-        .into_iter()
-        .flat_map(|since| &since.drop_ins);
-    for (path, directives) in drop_ins.filter(|(path, _)| !changes.contains(path)) {
+    let mut clauses = vec![symptom.to_string()];
+    for (path, directives) in drop_ins(observation) {
         clauses.push(format!("the drop-in {path} sets {}", list_words(directives)));
     }
     clauses.retain(|clause| !clause.is_empty());

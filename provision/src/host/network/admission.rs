@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::net::{IpAddr, UdpSocket};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -26,7 +26,6 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) enum Filter {
     Ruleset,
     Unit,
-    Route,
 }
 
 impl Filter {
@@ -34,7 +33,6 @@ impl Filter {
         match self {
             Filter::Ruleset => "the firewall",
             Filter::Unit => "IPAddressDeny of holdfast.service",
-            Filter::Route => "the routing table",
         }
     }
 
@@ -43,7 +41,6 @@ impl Filter {
         match self {
             Filter::Ruleset => format!("change the firewall (see nft list ruleset) to admit {hosts}"),
             Filter::Unit => format!("set IPAddressAllow and run systemctl daemon-reload, to admit {hosts}"),
-            Filter::Route => format!("add a route (see ip route) to {hosts}"),
         }
     }
 }
@@ -124,27 +121,9 @@ impl Filters {
             && (is_dropped(Hook::Input, input) || is_dropped(Hook::Output, output))
         {
             Some(Filter::Ruleset)
-        } else if client.is_some_and(|client| self.lacks_route(client)) {
-            Some(Filter::Route)
         } else {
             None
         }
-    }
-
-    /// Connecting a UDP socket looks the route up, and sends nothing. A rule of the routing may depend on the source.
-    fn lacks_route(&self, client: IpAddr) -> bool {
-        // Such an address has a route only together with its interface.
-        if matches!(client, IpAddr::V6(client) if client.is_unicast_link_local()) {
-            return false;
-        }
-        let mut sources = self
-            .addresses
-            .iter()
-            .filter(|source| source.is_ipv6() == client.is_ipv6())
-            .peekable();
-        let is_unroutable =
-            |source: &IpAddr| UdpSocket::bind((*source, 0)).is_ok_and(|socket| socket.connect((client, 1)).is_err());
-        sources.peek().is_some() && sources.all(is_unroutable)
     }
 }
 
@@ -174,7 +153,7 @@ fn list_ruleset() -> Result<Option<Ruleset>, ListingError> {
     let listing: Listing = serde_json::from_str(&json)?;
     let (mut input, output) = (listing.nftables.clone(), listing.nftables);
     if json.contains("\"xt\"") {
-        ruleset::remove_rules_for_other_states(&mut input, &list("--handle")?);
+        ruleset::add_parameters_of_iptables(&mut input, &list("--handle")?);
     }
     Ok(Some(Ruleset { input, output }))
 }

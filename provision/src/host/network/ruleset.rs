@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// Whether some packet takes a path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -100,28 +100,56 @@ pub(super) fn accepts(objects: &[Value], packet: &Packet<'_>) -> Possible {
     result.min().unwrap_or(Yes)
 }
 
-/// Removes the rules that apply to no new connection. For the rules of iptables, only `listing`, which is the output of
-/// `nft --handle list ruleset`, has the states.
-pub(super) fn remove_rules_for_other_states(objects: &mut Vec<Value>, listing: &str) {
-    let (mut table, mut removed) = (("", ""), Vec::new());
+/// Makes up for the parameters that the JSON lacks in the rules of iptables. `listing`, the output of
+/// `nft --handle list ruleset`, has them. Rules that apply to no new connection are removed, and others get their ports.
+pub(super) fn add_parameters_of_iptables(objects: &mut Vec<Value>, listing: &str) {
+    let (mut table, mut texts) = (String::new(), BTreeMap::new());
     for line in listing.lines() {
         let words = Vec::from_iter(line.split_whitespace());
-        let is_other = |state| ["established", "related", "invalid"].contains(&state);
-        let mut conditions = words
-            .windows(3)
-            .take_while(|words| !["comment", "log"].contains(&words[0]));
-        let is_for_others = conditions.any(|words| words[..2] == ["ct", "state"] && words[2].split(',').all(is_other));
         match words[..] {
-            ["table", family, name, ..] => table = (family, name),
-            [.., "#", "handle", handle] if is_for_others => removed.push((table, handle.parse::<u64>().ok())),
+            ["table", family, name, ..] => table = format!("{family} {name}"),
+            [.., "#", "handle", handle] => {
+                let conditions = words
+                    .iter()
+                    .copied()
+                    .take_while(|word| !["comment", "log"].contains(word));
+                texts.insert(format!("{table} {handle}"), Vec::from_iter(conditions));
+            }
             _ => {}
         }
     }
-    objects.retain(|object| {
-        let rule = &object["rule"];
-        let key = ((text(&rule["family"]), text(&rule["table"])), rule["handle"].as_u64());
-        !removed.contains(&key)
+
+    objects.retain_mut(|object| {
+        let Some(rule) = object.get_mut("rule") else {
+            return true;
+        };
+        let key = format!("{} {} {}", text(&rule["family"]), text(&rule["table"]), rule["handle"]);
+        let Some(words) = texts.get(&key) else { return true };
+
+        let mut statements = rule["expr"].as_array_mut().into_iter().flatten();
+        if let Some(multiport) = statements.find(|statement| statement["xt"]["name"] == "multiport")
+            && let Some(ports) = destination_ports(words)
+        {
+            let left = json!({ "payload": { "protocol": "th", "field": "dport" } });
+            *multiport = json!({ "match": { "op": "==", "left": left, "right": { "set": ports } } });
+        }
+
+        let is_other = |state| ["established", "related", "invalid"].contains(&state);
+        !words
+            .windows(3)
+            .any(|words| words[..2] == ["ct", "state"] && words[2].split(',').all(is_other))
     });
+}
+
+/// The elements of `dport { 80, 443, 8000-8100 }` in the words of a rule, as ranges.
+fn destination_ports(words: &[&str]) -> Option<Vec<Value>> {
+    let rule = words.join(" ");
+    let (ports, _) = rule.split_once("dport {")?.1.split_once('}')?;
+    let as_range = |ports: &str| {
+        let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
+        Some(json!({ "range": [first.trim().parse::<u16>().ok()?, last.trim().parse::<u16>().ok()?] }))
+    };
+    ports.split(',').map(as_range).collect()
 }
 
 /// The path of a packet through one table.
@@ -328,7 +356,11 @@ impl<'a> Walk<'a> {
                 })
             }
             // A rule in another hook may exempt the port from connection tracking.
-            ("ct", "state") => name.filter(|name| *name != "untracked").map(|name| name == names.state),
+            ("ct", "state") => name
+                .filter(|name| !["untracked", "*"].contains(name))
+                .map(|name| name == names.state),
+            // firewalld accepts what is forwarded to containers.
+            ("ct", "status") if name == Some("dnat") => Some(false),
             _ => None,
         };
         is_equal.map_or(OPAQUE, |is_equal| if is_equal { ALWAYS } else { NEVER })
@@ -401,7 +433,7 @@ mod tests {
             ];
             let other = "table ip other { # handle 2\n\t\tct state invalid drop # handle 3\n";
             let listing = format!("{other}table ip filter {{ # handle 1\n\t\t{rule} # handle 3\n");
-            remove_rules_for_other_states(&mut objects, &listing);
+            add_parameters_of_iptables(&mut objects, &listing);
             accepts(&objects, &PACKET)
         };
         assert_eq!(
@@ -414,6 +446,23 @@ mod tests {
             "xt match conntrack accept",
         ] {
             assert_eq!(accepts_with(rule), Unknown, "{rule}");
+        }
+    }
+
+    #[test]
+    fn rule_of_iptables_gets_its_ports() {
+        let ranges =
+            |rule: &str| destination_ports(&Vec::from_iter(rule.split(' '))).map(|ports| json!(ports).to_string());
+        let expected = r#"[{"range":[80,80]},{"range":[2379,2382]}]"#;
+        for rule in ["tcp dport { 80, 2379-2382 } accept", "tcp dport { 80,2379-2382} accept"] {
+            assert_eq!(ranges(rule).as_deref(), Some(expected));
+        }
+        for rule in [
+            "tcp dport != { 80, 443 } drop",
+            "tcp sport { 80, 443 }",
+            "tcp dport { http }",
+        ] {
+            assert_eq!(ranges(rule), None, "{rule}");
         }
     }
 

@@ -2,6 +2,5 @@
 
 pub(crate) mod commands;
 pub(crate) mod deployed;
-pub(crate) mod last_start;
 pub(crate) mod state;
 pub(crate) mod state_file;

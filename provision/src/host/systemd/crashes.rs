@@ -23,7 +23,7 @@ enum Event {
 }
 
 /// The monotonic clock is not affected by a change of the date.
-pub(super) fn time_since_boot() -> Result<Duration, HostError> {
+fn time_since_boot() -> Result<Duration, HostError> {
     let now = clock_gettime(ClockId::CLOCK_MONOTONIC).map_err(|errno| file_error("read", "the clock")(errno.into()))?;
     Ok(now.into())
 }

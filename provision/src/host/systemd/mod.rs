@@ -4,8 +4,8 @@ mod crashes;
 pub(crate) mod dependents;
 pub(crate) mod drop_in_origin;
 pub(crate) mod journal;
-mod loaded_unit;
 mod report;
+pub(crate) mod server_unit;
 pub(crate) mod unit_files;
 
 use std::io::ErrorKind;
@@ -18,7 +18,6 @@ use super::{HostError, Target, UnitAction, UnitFacts, file_error};
 use crate::clock;
 
 pub(crate) use crashes::recent_crashes;
-pub(crate) use loaded_unit::{LoadedUnit, loaded_unit};
 pub(crate) use report::{UnitReport, last_lines, unit_reports};
 
 /// This directory exists if the machine was booted with systemd.

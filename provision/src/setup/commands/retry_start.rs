@@ -61,7 +61,7 @@ fn missing_requirements() -> Result<Vec<String>, HostError> {
             let value = |key| systemd::unit_property(&unit, key);
             // A oneshot service is inactive after it has succeeded, and a unit whose condition is false never starts.
             let has_run = unit.ends_with(".service") && value("Result")? == "success";
-            let is_skipped = value("ConditionResult")? == "no" && !value("ConditionTimestamp")?.is_empty();
+            let is_skipped = value("ConditionResult")? == "no" && value("ConditionTimestampMonotonic")? != "0";
             if value("ActiveState")? != "active" && value("RefuseManualStart")? != "yes" && !has_run && !is_skipped {
                 missing.push(unit);
             }

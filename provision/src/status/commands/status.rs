@@ -12,10 +12,9 @@ use crate::diagnosis::observation::Extended;
 use crate::diagnosis::{Condition, Member, Observation, Observer, Scope, Situation};
 use crate::exit_code::Exit;
 use crate::host::facts::recorded_state;
-use crate::host::records::last_start;
 use crate::host::records::state::Sha256Hex;
 use crate::host::systemd::is_run_by_unit;
-use crate::host::{MemberDirs, RealHost, systemd};
+use crate::host::{RealHost, systemd};
 use crate::invocation::arguments::{ClusterArgument, ConfigVersion, GlobalArguments};
 use crate::invocation::prepare::{Configuration, Configurations, IGNORED_EDITS_NOTE, is_default};
 use crate::output::Output;
@@ -49,9 +48,6 @@ pub(crate) struct StatusArguments {
     /// Show pending changes in the description of the server's unit; used by a unit
     #[arg(long, conflicts_with_all = ["watch", "cluster"], hide = true)]
     describe_unit: bool,
-    /// Record the settings with which the server has started; used by a unit
-    #[arg(long, conflicts_with_all = ["watch", "cluster", "describe_unit"], hide = true)]
-    record_start: bool,
 }
 
 pub(crate) fn run(
@@ -72,11 +68,6 @@ pub(crate) fn run(
         Err(error) if is_set_up(global) => return Ok(show_without_configuration(error, output)),
         Err(error) => return Err(error.clone()),
     };
-    if arguments.record_start {
-        let state = recorded_state(&RealHost::open(Some(Path::new("/")))?)?;
-        last_start::record(&state, MemberDirs::of(&spec).data)?;
-        return Ok(Exit::Done);
-    }
     if arguments.watch {
         return Ok(watch(global, spec, arguments, output));
     }

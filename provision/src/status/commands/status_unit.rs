@@ -5,18 +5,16 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::command::{CommandError, shell_command};
+use crate::command::CommandError;
 use crate::desired::{DesiredState, FileRole};
 use crate::exit_code::Exit;
 use crate::host::facts::recorded_state;
-use crate::host::records::deployed;
 use crate::host::records::state::{Sha256Hex, State};
 use crate::host::{HostError, RealHost, ServerBinary, systemd};
 use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
-use crate::invocation::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
+use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::paths::{self, SERVER_UNIT};
-use crate::setup::plan::Goal;
-use crate::setup::{self, confirm::reload};
+use crate::setup::confirm::reload;
 
 /// Separates the unit's own description from the notices.
 const SEPARATOR: &str = " - PENDING: ";
@@ -120,10 +118,7 @@ fn notices(global: &GlobalArguments) -> Vec<String> {
     }
     match is_configuration_applied(global) {
         Ok(true) => {}
-        Ok(false) => notices.push(format!(
-            "provision.toml has changes that are not applied ({})",
-            way_to_apply(global)
-        )),
+        Ok(false) => notices.push("provision.toml has changes that are not applied (see provision status)".to_owned()),
         Err(error) => {
             let key = reload::invalid_key(&error).map(|key| format!(" because of {key}"));
             notices.push(format!(
@@ -133,26 +128,6 @@ fn notices(global: &GlobalArguments) -> Vec<String> {
         }
     }
     notices
-}
-
-/// The command for the pending changes, with the reason if a reload is not enough.
-fn way_to_apply(global: &GlobalArguments) -> String {
-    if let Some(file) = deployed::cluster_file() {
-        let deploy = shell_command!["provision", "deploy", file];
-        return format!("move them into the cluster's file, and run: {deploy}");
-    }
-    let Ok(edited @ PreparedTarget { applied: Some(_), .. }) = prepare(&global.edited(), WhenMissing::Refuse) else {
-        return "provision apply".to_owned();
-    };
-    if setup::confirm::exposure::refuse_unchosen(&global.edited(), &edited).is_err() {
-        return "provision plan".to_owned();
-    }
-    let plan = setup::plan_files(&edited, Goal::Configured, false);
-    match reload::refusal(&edited, &plan) {
-        Some(refusal) => refusal.to_string(),
-        None if edited.facts.unit(SERVER_UNIT).active => "systemctl reload holdfast".to_owned(),
-        None => "provision apply".to_owned(),
-    }
 }
 
 fn is_configuration_applied(global: &GlobalArguments) -> Result<bool, CommandError> {

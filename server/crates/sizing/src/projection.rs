@@ -1,10 +1,9 @@
 //! The largest size that a database will have.
 
 use crate::history::Window;
-use crate::{DAY, HOUR, HistoryPolicy, MINUTE, Rates, Series, WEEK, horizon};
+use crate::samples::RECENT;
+use crate::{DAY, HOUR, HistoryPolicy, MINUTE, Rates, Series, horizon};
 
-/// The peaks of this span are expected to recur. It covers a weekly job.
-const RECENT: f64 = WEEK + DAY;
 /// The spans whose trends are extended. The last one stands for all samples.
 const TREND_SPANS: [f64; 3] = [DAY, 30.0 * DAY, f64::INFINITY];
 /// The file also has free pages: those that the last commits have replaced, and gaps that are too small for a value.

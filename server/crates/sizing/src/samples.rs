@@ -1,9 +1,12 @@
 //! A member's samples, and the rates between them.
 
-use crate::{DAY, LoadSample, RecordTotal, YEAR};
+use crate::{DAY, LoadSample, RecordTotal, WEEK, YEAR};
 
 /// What a record takes besides its encoding: its revision as the key, an element of a leaf, and a checksum.
 pub const RECORD_OVERHEAD: u64 = 17 + 16 + 8;
+
+/// The peaks of this span are expected to recur. It covers a weekly job.
+pub(crate) const RECENT: f64 = WEEK + DAY;
 
 /// With a sample each minute, those of yesterday are then less than an hour apart, and those of last week some hours.
 const SAMPLES_MAX: usize = 512;
@@ -12,8 +15,11 @@ const AGE_MAX: f64 = YEAR + 30.0 * DAY;
 const SPAN_MIN: f64 = 2.0;
 /// Pages are rarely less than half full for long, because the server packs them. An almost empty file has a higher ratio.
 const DENSITY_MAX: f64 = 2.5;
+/// A burst counts at most as much as a gap of this share of its age, so that many bursts do not displace the past months.
+const BURST_COST_MAX: f64 = 0.25;
 
-/// Adds the newest sample. To stay within a fixed number, it drops the one whose neighbours are closest for their age.
+/// Adds the newest sample. To stay within a fixed number, it drops the one whose neighbours are closest for their age, and
+/// tell the same. So the start and the end of a recent burst stay, and its rate is not spread over a long gap.
 pub fn append(samples: &mut Vec<LoadSample>, newest: LoadSample) {
     let age = |sample: &LoadSample| newest.millis.saturating_sub(sample.millis) as f64 / 1000.0;
     samples.retain(|sample| age(sample) <= AGE_MAX);
@@ -22,10 +28,35 @@ pub fn append(samples: &mut Vec<LoadSample>, newest: LoadSample) {
     if samples.len() > SAMPLES_MAX {
         let gap = |index: usize| 1.0 - age(&samples[index + 1]) / age(&samples[index - 1]).max(f64::MIN_POSITIVE);
         let is_restart = |index: usize| samples[index - 1].millis == samples[index + 1].millis;
-        let cost = |index: usize| if is_restart(index) { 0.0 } else { gap(index) };
-        let densest = (1..samples.len() - 1).min_by(|left, right| cost(*left).total_cmp(&cost(*right)));
-        samples.remove(densest.expect("there are many samples"));
+        let peak = Series { samples }.peak_bytes().max(1) as f64;
+        let cost = |index: usize| {
+            if is_restart(index) {
+                0.0
+            } else if age(&samples[index]) <= RECENT {
+                gap(index) + (interpolation_error(&samples[index - 1..=index + 1]) / peak).min(BURST_COST_MAX)
+            } else {
+                gap(index)
+            }
+        };
+        let costs = (1..samples.len() - 1).map(|index| (index, cost(index)));
+        let (cheapest, _) = costs
+            .min_by(|left, right| left.1.total_cmp(&right.1))
+            .expect("there are many samples");
+        samples.remove(cheapest);
     }
+}
+
+/// By how many bytes the second of three samples differs from the line between the others.
+fn interpolation_error(three: &[LoadSample]) -> f64 {
+    let (without, age) = ([three[0], three[2]], Series { samples: three }.age_of(&three[1]));
+    let values: [fn(&LoadSample) -> f64; 2] = [|it| stored_bytes(it.written), |it| stored_bytes(it.live)];
+    let error = |value| (Series { samples: &without }.value_at(age, value) - value(&three[1])).abs();
+
+    // Compactions make the size rise and fall all the time, so only a peak that both neighbours miss counts.
+    let lost_peak = three[1]
+        .used_bytes
+        .saturating_sub(three[0].used_bytes.max(three[2].used_bytes));
+    values.map(error).into_iter().fold(lost_peak as f64, f64::max)
 }
 
 /// At least one sample. Times are in seconds before the newest, and values between samples are interpolated.
@@ -75,6 +106,13 @@ impl<'a> Series<'a> {
     #[must_use]
     pub fn live_bytes(self, age: f64) -> f64 {
         self.value_at(age, |sample| stored_bytes(sample.live))
+    }
+
+    /// The most pages that the database has needed in the last eight days, in bytes.
+    #[must_use]
+    pub fn peak_bytes(self) -> u64 {
+        let recent = self.samples.iter().filter(|sample| self.age_of(sample) <= RECENT);
+        recent.map(|sample| sample.used_bytes).max().unwrap_or(0)
     }
 
     /// The size of the history now.
@@ -136,4 +174,45 @@ impl<'a> Series<'a> {
 fn stored_bytes(total: Option<RecordTotal>) -> f64 {
     let RecordTotal { records, bytes } = total.unwrap_or_default();
     bytes as f64 + records as f64 * RECORD_OVERHEAD as f64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{HistoryPolicy, project};
+
+    #[test]
+    fn short_burst_is_remembered_for_eight_days() {
+        const BURST: u64 = 3 << 30;
+        let written = |minute: u64| 60_000 * minute + BURST / 5 * minute.saturating_sub(1000).min(5);
+        let total = |bytes: u64| {
+            Some(RecordTotal {
+                records: bytes / 10_000,
+                bytes,
+            })
+        };
+        let policy = HistoryPolicy {
+            periodic_millis: 300_000,
+            ..HistoryPolicy::default()
+        };
+
+        let mut samples = Vec::new();
+        let mut predict_at = |minutes: &mut dyn Iterator<Item = u64>| {
+            for minute in minutes {
+                let past = written(minute) - written(minute.saturating_sub(5));
+                let sample = LoadSample {
+                    millis: minute * 60_000,
+                    past: total(past),
+                    used_bytes: past,
+                    written: total(written(minute)),
+                    ..LoadSample::default()
+                };
+                append(&mut samples, sample);
+            }
+            project(Series::new(&samples).expect("samples"), policy, 1.0).file() / BURST as f64
+        };
+        let days = |count: u64| 1000 + count * 1440;
+        assert!(predict_at(&mut (0..1100).chain((1100..days(7)).step_by(10))) >= 1.0);
+        assert!(predict_at(&mut (days(7)..days(9)).step_by(10)) < 0.5);
+    }
 }

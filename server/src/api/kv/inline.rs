@@ -114,7 +114,7 @@ impl KvHandler {
         let (member, cost) = (&*self.kv.member, request.cost());
         let is_plain = member.has_space_for(cost) && request.txn_to_precheck().is_none();
         let caller = is_plain
-            .then(|| write::admit(member, &credentials, &request))
+            .then(|| trace::CURRENT.sync_scope(trace.clone(), || write::admit(member, &credentials, &request)))
             .transpose()?;
         let Some(caller) = caller.filter(|caller| caller.require_user(&member.views.load()).is_ok()) else {
             // The quota alarm must be raised, the transaction prechecked or the user looked up in a current state

@@ -5,6 +5,7 @@
 //! work whose cost grows with the data goes through [`budget`].
 
 mod budget;
+mod denied_keys;
 pub(super) mod inline;
 mod range;
 mod range_stream;
@@ -135,6 +136,7 @@ impl KvService {
                 |operation| matches!(&operation.request, Some(Operation::RequestRange(range)) if range.serializable),
             );
         let received = clock::monotonic();
+        let of_denial = request.clone();
         let observe = move |member: &LocalMember, response: Option<&_>| {
             let kind = member.metrics.requests.read_only_txn();
             let took = clock::monotonic() - received;
@@ -146,6 +148,7 @@ impl KvService {
         let read = move |budget: &mut Budget<'_>| {
             let (member, state) = (budget.member, budget.member.views.load());
             let caller = member.caller_in(&state, &credentials)?;
+            write::note_denied_keys(&caller, &state, &*of_denial);
             caller.require_txn(&state, &txn)?;
             charge_txn(budget, &state.view, &txn)?;
             let (result, reads) = read_txn(&state.view, &txn).map_err(|error| member.handle_read_error(error))?;

@@ -7,6 +7,7 @@ use state_machine::{CommandResult, RequestError, TXN_PAIRS_MAX};
 use tonic::Status;
 
 use super::budget::{Budget, BudgetError};
+use super::denied_keys::{Keys, Permissions};
 use crate::api::check;
 use crate::handle::caller::Caller;
 use crate::handle::credentials::Credentials;
@@ -31,6 +32,9 @@ pub(in crate::api) trait WriteRequest: RaftRequestField + 'static {
     /// Applies etcd's validation. `operations_max` limits each list of a transaction.
     fn check(&self, operations_max: usize) -> Result<(), BadRequest>;
 
+    /// The first keys for which the caller lacks a permission.
+    fn denied_keys(&self, permissions: &Permissions<'_>) -> Option<Keys<'_>>;
+
     /// Returns the transaction if members running etcd 3.5 and 3.6 might execute it differently. If such a member would
     /// reject the transaction, it must be rejected before it is proposed.
     fn txn_to_precheck(&self) -> Option<&TxnRequest> {
@@ -52,12 +56,22 @@ pub(in crate::api) fn admit<R: WriteRequest>(
     request.check(member.limits.txn_operations)?;
     let state = member.views.load();
     let caller = member.caller_in(&state, credentials)?;
+    note_denied_keys(&caller, &state, request);
     if member.space.has_limits(&state.view) {
         for puts in request.puts() {
             check_space(member, &state, &caller, &puts)?;
         }
     }
     Ok(caller)
+}
+
+/// Tells the trace of the call which keys the log will show, if the request is then denied.
+pub(super) fn note_denied_keys(caller: &Caller, state: &AppliedState, request: &impl WriteRequest) {
+    if caller.identity().is_some()
+        && let Some((key, end)) = request.denied_keys(&Permissions { caller, state })
+    {
+        caller.note_denied_keys(key, end);
+    }
 }
 
 fn check_space(
@@ -132,6 +146,10 @@ impl WriteRequest for PutRequest {
         check::put(self)
     }
 
+    fn denied_keys(&self, permissions: &Permissions<'_>) -> Option<Keys<'_>> {
+        permissions.denied_in_put(self)
+    }
+
     fn puts(&self) -> [Vec<&PutRequest>; 2] {
         [vec![self], Vec::new()]
     }
@@ -144,6 +162,10 @@ impl WriteRequest for DeleteRangeRequest {
 
     fn check(&self, _: usize) -> Result<(), BadRequest> {
         check::delete_range(self)
+    }
+
+    fn denied_keys(&self, permissions: &Permissions<'_>) -> Option<Keys<'_>> {
+        permissions.denied_in_delete(self)
     }
 }
 
@@ -164,6 +186,10 @@ impl WriteRequest for TxnRequest {
 
     fn check(&self, operations_max: usize) -> Result<(), BadRequest> {
         check::txn(self, operations_max)
+    }
+
+    fn denied_keys(&self, permissions: &Permissions<'_>) -> Option<Keys<'_>> {
+        permissions.denied_in_txn(self)
     }
 
     fn txn_to_precheck(&self) -> Option<&TxnRequest> {

@@ -16,7 +16,7 @@ use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use state_machine::{AuthVersion, key_range};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tokio_util::task::AbortOnDropHandle;
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 use watchers::{Delivery, NewWatcher, ProgressMark, WatchFilter, WatcherStream, is_empty_range};
 
 use super::responses::{NO_WATCHER, ResponseWriter};
@@ -25,11 +25,13 @@ use crate::handle::credentials::Credentials;
 use crate::handle::local_member::LocalMember;
 use crate::handle::status::{from_join_error, from_request_error};
 use crate::http::ResponseSink;
+use crate::http::remote_address;
 use crate::rpc::response_memory::MemoryPermit;
 use crate::sys::clock;
 use crate::sys::memory_budget::Reservation;
 use crate::sys::random;
 use crate::telemetry::metrics::StreamApi;
+use crate::telemetry::refused_clients::Denial;
 use crate::threads::requests::SubmitError;
 use crate::threads::views::AppliedState;
 
@@ -279,10 +281,23 @@ impl WatchSession {
         } else {
             request.key.clone()
         };
-        self.member
+        let caller = self
+            .member
             .caller(&self.head)
-            .and_then(|caller| caller.require_read(state, &key, &request.range_end))
             .map_err(|status| cancel_reason(&status))?;
+        if let Err(status) = caller.require_read(state, &key, &request.range_end) {
+            // Only the watcher fails, so the end of the call does not show the denial.
+            if let (Code::PermissionDenied, Some(identity)) = (status.code(), caller.identity()) {
+                let denial = Denial::of_keys(&identity.user, &key, &request.range_end);
+                let from = remote_address(self.head.extensions());
+                self.member
+                    .metrics
+                    .requests
+                    .refused
+                    .deny(&denial, "Watch", from, clock::monotonic());
+            }
+            return Err(cancel_reason(&status));
+        }
         let keys = key_range(key, request.range_end.clone());
         if is_empty_range(&keys) {
             return Err("mvcc: watcher range is empty".to_owned());

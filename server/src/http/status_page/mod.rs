@@ -1,5 +1,5 @@
 //! The status page: three static files for browsers. They read their data from the JSON gateway, with the permissions
-//! of the user who signs in, and never write. `/status/peers` lists the connected members, and `/status/settings` the
+//! of the user who signs in, and never write. `/status/peers` lists the connected members and says whether there is a leader, and `/status/settings` the
 //! settings in force. `/metrics` exposes both publicly as well. `/status/refusals` says which limits refuse writes. It
 //! is public too, so it names no prefix. `/status/version` has Holdfast's own version.
 
@@ -28,7 +28,7 @@ pub(super) fn handle(member: &dyn StatusProvider, method: &Method, path: &str) -
             // As in the gateway, ids are sent as strings, because JavaScript numbers have only 53 bits of precision.
             let peers = member.connected_peers();
             let ids: Vec<String> = peers.iter().map(u64::to_string).collect();
-            let json = serde_json::json!({ "connected": ids });
+            let json = serde_json::json!({ "connected": ids, "has_leader": member.has_leader() });
             ("application/json", json.to_string().into())
         }
         "/version" => {

@@ -26,7 +26,6 @@ use super::scrub::ScrubMetrics;
 use super::sharded::Counter;
 use super::watch::WatchMetrics;
 use crate::config::{ETCD_VERSION, MetricsDetail};
-use crate::sys::clock;
 use crate::telemetry::client_certificates::ClientCertificates;
 use crate::telemetry::recent_traffic::TrafficSamples;
 use crate::telemetry::served_users::ServedUsers;
@@ -98,7 +97,7 @@ impl Metrics {
             config: ConfigMetrics::new(&mut registry),
             network: NetworkMetrics::new(&mut registry),
             client_certificates: Arc::default(),
-            served_users: Arc::new(ServedUsers::new(clock::monotonic())),
+            served_users: Arc::default(),
             traffic: TrafficSamples::default(),
             peers: PeerMetrics::new(&mut registry),
             grpc: GrpcMetrics::new(&mut registry, detail),

@@ -12,6 +12,7 @@ use super::catalog::{Labels, RegistryExt};
 use super::durations::DurationHistogram;
 use crate::rpc::methods;
 use crate::telemetry::recent_traffic::RequestOutcomes;
+use crate::telemetry::refused_clients::RefusedClients;
 use crate::telemetry::trace::{Stage, Trace};
 
 /// A histogram with buckets from 1 ms to 8 s.
@@ -29,6 +30,7 @@ pub(crate) struct RequestMetrics {
     range: RequestKind,
     stages: [StageDurations; Stage::ALL.len()],
     pub(crate) outcomes: RequestOutcomes,
+    pub(crate) refused: RefusedClients,
 }
 
 /// A kind of request, as etcd distinguishes them.
@@ -75,6 +77,7 @@ impl RequestMetrics {
             range: RequestKind(range.expect("a field of that message")),
             kinds,
             outcomes: RequestOutcomes::default(),
+            refused: RefusedClients::default(),
             stages: Stage::ALL.map(|stage| stages.get_or_create_owned(&vec![("stage", stage.name().to_owned())])),
         }
     }

@@ -56,9 +56,10 @@ impl Obstacle {
                 "{PURPOSE} give {user} an unused range, with the options --add-subuids and --add-subgids of usermod"
             )),
             Self::RootOnlyAptFile(file) => Hint::text(format!("{PURPOSE} make {} readable for you", file.display())),
-            Self::Other(_) => Hint::text(format!(
-                "{PURPOSE} allow user namespaces, and mounts in them; a container usually forbids both"
-            )),
+            Self::Other(_) => Hint::text(
+                "known causes are a container, another primary group than the account's (as after newgrp), and a first \
+                 range in /etc/subuid with fewer than 65536 IDs",
+            ),
         }
     }
 }

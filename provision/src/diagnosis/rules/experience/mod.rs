@@ -14,8 +14,8 @@ use super::packet_loss::locate_loss;
 use super::server_log;
 use super::start::with_suspects;
 use crate::diagnosis::evidence::{BlockedClient, Claim};
-use crate::diagnosis::traffic::{PeerTraffic, RecentTraffic, ServedUser};
-use crate::diagnosis::{Finding, Look, Member, Situation, State, Step};
+use crate::diagnosis::traffic::{PeerTraffic, RecentTraffic};
+use crate::diagnosis::{Finding, Look, Member, Remedy, Situation, State, Step};
 
 /// A healthy cluster commits within milliseconds.
 const COMMIT_TIME_MAX: Duration = Duration::from_secs(1);
@@ -35,12 +35,6 @@ const PAUSED_MIN: Duration = Duration::from_secs(10);
 /// A healthy network loses far fewer segments, and an interruption of a second stays below this share.
 const RETRANSMITTED_PERCENT: u64 = 5;
 const RETRANSMITTED_MIN: u64 = 5;
-/// In seconds. An application that was served for less may be a command or a test.
-const SERVED_MIN: u64 = 60;
-/// In seconds. A pause of 30 s is no break, and the member samples every 5 s.
-const SILENCE_MIN: u64 = 40;
-/// An application counts as retired once it has been silent for as long as it was served, within these bounds in seconds.
-const RETIRED_AFTER: (u64, u64) = (3600, 24 * 3600);
 
 /// One line of what the members have seen.
 pub(crate) struct Experience<'a> {
@@ -103,18 +97,6 @@ fn paused_period(traffic: &[RecentTraffic]) -> Option<&RecentTraffic> {
     (is_large_sample && short.paused_millis * 100 >= short.seconds * 1000 * PAUSED_PERCENT).then_some(short)
 }
 
-fn is_retired(user: &ServedUser) -> bool {
-    user.silent_seconds >= user.served_seconds.clamp(RETIRED_AFTER.0, RETIRED_AFTER.1)
-}
-
-/// Whether a user that was served without a break is silent, and its earlier breaks do not explain that.
-fn has_fallen_silent(user: &ServedUser) -> bool {
-    // A job runs for less time than it pauses, and closes its connections when it ends.
-    let is_unusual =
-        user.served_seconds >= user.break_seconds.max(SERVED_MIN) && user.silent_seconds / 2 >= user.break_seconds;
-    user.silent_seconds >= SILENCE_MIN && !is_retired(user) && (is_unusual || user.is_connection_lost)
-}
-
 impl Situation {
     /// The findings that leave a claim unproven, a cause before its consequences.
     pub(super) fn doubts(&self) -> Vec<(Claim, Finding)> {
@@ -127,12 +109,11 @@ impl Situation {
             .map(|finding| (Claim::Commits, finding));
         let of_applications = self
             .blocked_applications()
-            .chain(self.silent_applications())
             .map(|finding| (Claim::Applications, finding));
         of_commits.chain(of_applications).collect()
     }
 
-    /// The requests of each member that has had some, each link, and each application that has been served.
+    /// The requests of each member that has had some, each link, and each client that was served or refused.
     pub(crate) fn experience(&self) -> Vec<Experience<'_>> {
         let mut lines = Vec::new();
         for (member, traffic) in self.traffic() {
@@ -167,12 +148,7 @@ impl Situation {
             text: link.describe(),
             is_good: !link.is_lossy(),
         }));
-        lines.extend(self.applications().map(|user| Experience {
-            topic: "clients",
-            member: None,
-            text: format!("{} was {}", user.name, user.describe()),
-            is_good: !self.is_silent(user),
-        }));
+        lines.extend(self.lines_of_clients());
         lines
     }
 
@@ -243,50 +219,32 @@ impl Situation {
     fn bad_requests(&self) -> impl Iterator<Item = Finding> {
         self.traffic().filter_map(|(member, traffic)| {
             let detail = bad_period(traffic)?.describe_requests();
-            Some(slow_service(member, "many requests are slow or fail").detail(detail))
+            let cause = format!("many requests through {} are slow or fail", member.name);
+            Some(self.slow_service(member, &cause).detail(detail))
         })
     }
 
     fn slow_commits(&self) -> impl Iterator<Item = Finding> {
         self.evidence().filter_map(|(member, _, evidence)| {
             let time = evidence.commit_time.filter(|time| *time > COMMIT_TIME_MAX)?;
-            Some(slow_service(member, "a commit was slow").detail(format!("{:.1} s", time.as_secs_f64())))
+            let cause = format!("a commit through {} was slow", member.name);
+            Some(
+                self.slow_service(member, &cause)
+                    .detail(format!("{:.1} s", time.as_secs_f64())),
+            )
         })
     }
 
-    /// Each user of `[[clients]]` that has been served, as the member that has served it last reports it.
-    fn applications(&self) -> impl Iterator<Item = &ServedUser> {
-        let wanted = self.evidence().find_map(|(_, observation, evidence)| {
-            Some(self.wanted_users(observation, evidence.access.as_ref().ok()?).0)
-        });
-        wanted.into_iter().flatten().filter_map(|wanted| {
-            let served = self.responses().flat_map(|(_, response)| &response.conditions.served);
-            served
-                .filter(|user| user.name == wanted.name)
-                .min_by_key(|user| user.silent_seconds)
-        })
-    }
-
-    /// An application may have moved to a member that reports nothing, or that has just restarted.
-    fn is_silent(&self, user: &ServedUser) -> bool {
-        let has_observed = |member| {
-            let long = self
-                .response_of(member)
-                .and_then(|response| response.conditions.traffic.first());
-            long.is_some_and(|long| long.seconds >= SILENCE_MIN)
-        };
-        has_fallen_silent(user) && self.members.iter().all(has_observed)
-    }
-
-    /// An open connection may outlast the filter, so this does not wait for a silence.
+    /// An open connection may outlast the filter.
     fn blocked_applications(&self) -> impl Iterator<Item = Finding> {
         self.evidence().filter_map(|(member, _, evidence)| {
-            let is_in_use = |name: &str| self.applications().any(|user| user.name == name && !is_retired(user));
-            let blocked = &evidence.access.as_ref().ok()?.blocked_clients;
-            let BlockedClient { name, address, filter } = blocked.iter().find(|client| is_in_use(&client.name))?;
+            let access = evidence.access.as_ref().ok()?;
+            let applications = self.applications();
+            let is_application = |client: &&BlockedClient| applications.contains(&client.name);
+            let BlockedClient { name, address, filter } = access.blocked_clients.iter().find(is_application)?;
             let remedy = self
                 .check_again_after(filter.action(address))
-                .hint(format!("if {name} is retired, remove it from [[clients]]"));
+                .hint(format!("if {name} is retired, take its access away"));
             let cause = format!("{} blocks the application {name}", filter.name());
             let effect = "it cannot connect again, unless it has moved";
             let finding = Finding::on(&member.name, State::Unproven, &cause, effect, remedy);
@@ -294,29 +252,18 @@ impl Situation {
         })
     }
 
-    fn silent_applications(&self) -> impl Iterator<Item = Finding> {
-        let silent = self.applications().filter(|user| self.is_silent(user));
-        silent.map(|user| {
-            let name = &user.name;
-            let remedy = self
-                .check_again_after(format!(
-                    "check that {name} runs, and that no firewall or route blocks it"
-                ))
-                .hint(format!("if {name} is retired, remove it from [[clients]]"));
-            let cause = format!("the application {name} has fallen silent");
-            let effect = "it has stopped, or it cannot reach the store";
-            Finding::about(&self.members, State::Unproven, &cause, effect, remedy).detail(user.describe())
-        })
+    /// In a cluster, the member that the clients use need not be the slow one.
+    fn slow_service(&self, member: &Member, cause: &str) -> Finding {
+        let log = server_log()
+            .note("to see where requests spend their time")
+            .on(&[member]);
+        let remedy = if self.members.len() == 1 {
+            log
+        } else {
+            Remedy::look(Look::Check(self.file.clone()))
+                .note("to measure the disks and the round trips")
+                .or_remedy("if that finds nothing", log)
+        };
+        Finding::about(&[member], State::Unproven, cause, "clients may time out", remedy)
     }
-}
-
-fn slow_service(member: &Member, cause: &str) -> Finding {
-    let remedy = server_log().note("to see where requests spend their time");
-    Finding::on(
-        &member.name,
-        State::Unproven,
-        cause,
-        "clients may time out",
-        remedy.on(&[member]),
-    )
 }

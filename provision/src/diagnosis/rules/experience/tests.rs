@@ -5,6 +5,7 @@ use crate::diagnosis::Observation;
 use crate::diagnosis::evidence::Verdict;
 use crate::diagnosis::observation::Conditions;
 use crate::diagnosis::tests::{proven_host, response_of};
+use crate::diagnosis::traffic::{RefusedClient, ServedUser};
 use crate::host::network::admission::Filter;
 
 const DAY: u64 = 86_400;
@@ -48,130 +49,72 @@ fn causes(situation: &Situation) -> Vec<String> {
     doubts.iter().map(|(_, finding)| finding.short_cause()).collect()
 }
 
-/// What the server records about one user, from the times of its requests.
-#[derive(Default)]
-struct Record {
-    served: Option<(u64, u64)>,
-    longest_break: u64,
-}
-
-impl Record {
-    fn serve(&mut self, now: u64) {
-        let (mut since, last) = self.served.unwrap_or((now, 0));
-        if now - last > 30 {
-            (since, self.longest_break) = (now, self.longest_break.max(now - last));
-        } else if now - since >= 25 * 3600 {
-            self.longest_break = 0;
-        }
-        self.served = Some((since, now));
-    }
-
-    fn report(&self, name: &str, now: u64) -> Option<ServedUser> {
-        let (since, last) = self.served?;
-        Some(ServedUser {
-            name: name.to_owned(),
-            silent_seconds: now - last,
-            served_seconds: last - since,
-            break_seconds: self.longest_break,
-            ..ServedUser::default()
-        })
-    }
-}
-
-/// Simulates thirty days of a host in steps of 20 s, and returns the times at which `status` had a doubt.
-///
-/// The server restarts every few days, preferably around the nightly job. The busy application restarts about daily.
-fn times_of_doubt(seed: u64, busy_until: u64) -> Vec<u64> {
-    let mut random = fastrand::Rng::with_seed(seed);
-    let (job_start, job_seconds) = (random.u64(8..20) * 3600, random.u64(60..7200));
-    let mut situation = quiet(1);
-    let mut records: [Record; 3] = Default::default();
-    let mut steps = std::collections::VecDeque::new();
-    let (mut started, mut doubts) = (0, Vec::new());
-    for now in (20..30 * DAY).step_by(20) {
-        let is_near_job = (job_start - 600..job_start + job_seconds).contains(&(now % DAY));
-        if (2 * DAY..25 * DAY).contains(&now) && random.u32(..if is_near_job { 500 } else { 20_000 }) == 0 {
-            started = now;
-            steps.clear();
-        }
-
-        let is_busy = now < busy_until && (now > 25 * DAY || random.u32(..4000) > 0);
-        let is_job_running = (job_start..job_start + job_seconds).contains(&(now % DAY));
-        let activity = [is_busy, is_job_running, random.u32(..10_000) == 0];
-        for (record, _) in records.iter_mut().zip(activity).filter(|(_, is_active)| *is_active) {
-            record.serve(now);
-        }
-
-        // A few requests are slow, also the only one of a quiet period.
-        let requests = u64::from(is_busy) * random.u64(1..2000) + u64::from(is_job_running);
-        let slow = requests / 200 + u64::from(requests > 0 && random.u32(..100) == 0);
-        steps.push_front((requests, slow));
-        steps.truncate(15);
-        let period = |count: usize| RecentTraffic {
-            seconds: (now - started).min(20 * count as u64),
-            requests: steps.iter().take(count).map(|step| step.0).sum(),
-            slow: steps.iter().take(count).map(|step| step.1).sum(),
-            ..RecentTraffic::default()
-        };
-
-        let reported = conditions(&mut situation, 0);
-        reported.traffic = vec![period(15), period(1)];
-        let served = records.iter().zip(APPLICATIONS);
-        reported.served = served.filter_map(|(record, name)| record.report(name, now)).collect();
-        if !situation.doubts().is_empty() {
-            doubts.push(now);
-        }
-    }
-    doubts
-}
-
-#[test]
-#[ignore = "slow"]
-fn thirty_healthy_days_raise_no_doubt() {
-    for seed in 0..5 {
-        assert_eq!(times_of_doubt(seed, u64::MAX), [0; 0], "seed {seed}");
-    }
-}
-
-#[test]
-fn busy_application_that_falls_silent_is_noticed_until_it_counts_as_retired() {
-    let stop = 28 * DAY;
-    let doubts = times_of_doubt(7, stop);
-    assert_eq!(doubts, Vec::from_iter((stop + 20..stop + DAY - 20).step_by(20)));
-}
-
-#[test]
-fn application_is_silent_only_if_no_member_may_serve_it() {
-    let user = |name: &str, silent_seconds| ServedUser {
+fn served(name: &str, silent_seconds: u64) -> ServedUser {
+    ServedUser {
         name: name.to_owned(),
         silent_seconds,
-        served_seconds: 600,
-        ..ServedUser::default()
-    };
-    let check = |change: &dyn Fn(&mut Situation), is_silent: bool| {
-        let mut situation = quiet(3);
-        conditions(&mut situation, 0).served = vec![user("busy", 100), user("removed", 100)];
-        change(&mut situation);
-        let expected = is_silent.then_some("the application busy has fallen silent");
-        assert_eq!(causes(&situation), Vec::from_iter(expected));
-    };
-    check(&|_| {}, true);
-    check(&|cluster| conditions(cluster, 1).served = vec![user("busy", 1)], false);
-    check(&|cluster| conditions(cluster, 1).traffic.clear(), false);
-    check(&|cluster| conditions(cluster, 1).traffic[0].seconds = 5, false);
-
-    // Only a lost connection shows that a job has not simply ended.
-    for is_connection_lost in [false, true] {
-        let job = ServedUser {
-            break_seconds: DAY,
-            is_connection_lost,
-            ..user("busy", 100)
-        };
-        check(
-            &|cluster| conditions(cluster, 0).served = vec![job.clone()],
-            is_connection_lost,
-        );
+        addresses: vec![[10, 0, 0, 7].into()],
     }
+}
+
+#[test]
+fn silence_is_shown_but_is_no_finding() {
+    let mut situation = quiet(3);
+    conditions(&mut situation, 0).served = vec![served("busy", DAY), served("removed", 0)];
+    conditions(&mut situation, 1).served = vec![served("busy", 180)];
+    let evidence = host(&mut situation, 0).extended.evidence.as_mut().expect("evidence");
+    let access = evidence.access.as_mut().expect("access");
+    access.state.revoked.extend(["removed".to_owned()]);
+    assert!(causes(&situation).is_empty() && situation.refused_applications().is_empty());
+    let lines = Vec::from_iter(situation.experience().into_iter().map(|line| line.text));
+    assert_eq!(lines, ["busy was last served 3 minutes ago"]);
+}
+
+#[test]
+fn only_an_application_that_keeps_being_refused_is_a_finding() {
+    let is_finding = |silent_seconds: u64, change: fn(&mut RefusedClient)| {
+        let mut refused = RefusedClient {
+            name: "busy".to_owned(),
+            address: Some([10, 0, 0, 7].into()),
+            count: 60,
+            is_ongoing: true,
+            is_about_certificates: true,
+            ..RefusedClient::default()
+        };
+        change(&mut refused);
+        let mut situation = quiet(3);
+        conditions(&mut situation, 0).served = vec![served("busy", silent_seconds)];
+        for member in 1..3 {
+            conditions(&mut situation, member).refused = vec![refused.clone()];
+        }
+        situation.refused_applications().len() == 1
+    };
+    assert!(is_finding(0, |_| {}), "an idle watch does not hide denials");
+    assert!(!is_finding(0, |it| it.is_ongoing = false), "a mistake");
+    assert!(!is_finding(0, |it| it.name = "revoked".to_owned()));
+
+    fn from_elsewhere(refused: &mut RefusedClient) {
+        (refused.is_handshake, refused.address) = (true, Some([10, 0, 0, 8].into()));
+    }
+    assert!(is_finding(0, |it| it.is_handshake = true));
+    assert!(is_finding(60, from_elsewhere));
+    assert!(!is_finding(0, from_elsewhere), "a stranger claims the name");
+
+    fn without_certificate(refused: &mut RefusedClient) {
+        (refused.is_handshake, refused.name) = (true, String::new());
+    }
+    assert!(is_finding(60, without_certificate));
+    assert!(!is_finding(0, without_certificate), "a probe on its host");
+    let scanner = |refused: &mut RefusedClient| {
+        from_elsewhere(refused);
+        without_certificate(refused);
+    };
+    assert!(!is_finding(60, scanner));
+    let without_tls = |refused: &mut RefusedClient| {
+        without_certificate(refused);
+        refused.is_about_certificates = false;
+    };
+    assert!(!is_finding(60, without_tls), "a scanner on its host");
 }
 
 #[test]
@@ -182,7 +125,7 @@ fn bad_requests_count_only_while_they_are_many() {
         for (period, counts) in conditions(&mut situation, 1).traffic.iter_mut().zip([long, short]) {
             (period.requests, period.failed) = counts;
         }
-        let expected = is_bad.then_some("many requests are slow or fail on b");
+        let expected = is_bad.then_some("many requests through b are slow or fail");
         assert_eq!(causes(&situation), Vec::from_iter(expected), "{long:?} {short:?}");
     };
     check((9000, 100), (300, 100), true);
@@ -227,14 +170,9 @@ fn pauses_count_only_while_they_go_on() {
 }
 
 #[test]
-fn blocked_address_counts_only_for_an_application_in_use() {
-    let check = |name: &str, silent_seconds, is_noticed: bool| {
+fn blocked_address_counts_only_for_an_application() {
+    let check = |name: &str, is_noticed: bool| {
         let mut situation = quiet(3);
-        conditions(&mut situation, 1).served = vec![ServedUser {
-            name: name.to_owned(),
-            silent_seconds,
-            ..ServedUser::default()
-        }];
         let evidence = host(&mut situation, 1).extended.evidence.as_mut().expect("evidence");
         evidence.access.as_mut().expect("access").blocked_clients = vec![BlockedClient {
             name: name.to_owned(),
@@ -244,9 +182,8 @@ fn blocked_address_counts_only_for_an_application_in_use() {
         let expected = is_noticed.then_some("the firewall blocks the application busy on b");
         assert_eq!(causes(&situation), Vec::from_iter(expected));
     };
-    check("busy", 0, true);
-    check("busy", DAY, false);
-    check("removed", 0, false);
+    check("busy", true);
+    check("removed", false);
 }
 
 #[test]
@@ -275,7 +212,7 @@ fn slow_probe_leaves_commits_unproven() {
     let mut observation = proven_host();
     observation.extended.evidence.as_mut().expect("evidence").commit_time = Some(Duration::from_millis(1400));
     let diagnosis = Situation::new(None, vec![Member::observed("a", observation)]).diagnose_with_claims();
-    let reason = "a commit was slow on a (1.4 s), so clients may time out";
+    let reason = "a commit through a was slow (1.4 s), so clients may time out";
     assert_eq!(
         diagnosis.sentence(),
         format!("Not proven healthy: 1 of 1 member serving, but {reason}.")

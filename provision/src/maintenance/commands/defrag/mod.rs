@@ -9,7 +9,6 @@ mod space_advice;
 mod space_state;
 
 pub(crate) use common::DefragArguments;
-pub(crate) use recover_space::members_for_recovery;
 
 use serde_json::json;
 

@@ -35,10 +35,7 @@ const REVISIONS_KEPT: i64 = 1000;
 
 /// The members that take part. Holdfast reclaims space without a pause, so a majority is enough if it `recovers_in_place`.
 /// The others get the compaction from the log.
-pub(crate) fn members_for_recovery(
-    view: &ClusterView,
-    recovers_in_place: impl Fn(&ClusterView) -> bool,
-) -> ClusterView {
+fn members_for_recovery(view: &ClusterView, recovers_in_place: impl Fn(&ClusterView) -> bool) -> ClusterView {
     let serving = view.serving();
     let mut present = view.clone();
     present
