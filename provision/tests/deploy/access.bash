@@ -58,6 +58,7 @@ clients_get_their_access() {
     with_files cluster.secrets/clients/kube-apiserver 0 compacted "etcdctl compaction 2"
     operate 0 "" "cd cluster.secrets/clients/kube-apiserver && ls etcd/ca.crt apiserver-etcd-client.{crt,key}"
     operate 0 "" '[ -z "$(find cluster.secrets -perm /077 -not -name .gitignore)" ]'
+    with_files /srv/web 0 /web/a "ETCDCTL_ENDPOINTS=https://db-2.$DOMAIN:2379 etcdctl get /web/a"
     wait_for 'the certificate of "web"' db-2 provision status
     wait_for "/web/ uses" db-2 provision status
     operate 0 "In sync" "provision deploy cluster.toml --plan"

@@ -85,13 +85,16 @@ mixed_cluster_is_created_behind_firewalld() {
     for node in db-1 db-2; do
         wait_for ssh "$node" firewall-cmd --list-services
     done
-    operate 2 "the firewall closes 2379, 2380, 2382" "provision deploy cluster.toml"
-    said "db-3: check net.reach"
+    operate 2 "db-3: check net.reach" "provision deploy cluster.toml"
     for node in db-1 db-2; do
         expect 0 success "$node" sh -c "firewall-cmd --permanent --zone=trusted --add-source=$NETWORK.0/24 && firewall-cmd --reload"
     done
     deploy_and_start_writer
     runs_version "$VERSION" "${NODES[@]}"
+    expect 0 success db-2 firewall-cmd --zone=trusted --remove-source="$NETWORK.0/24"
+    wait_for "the firewall closes 2379, 2380, 2382" db-2 provision check
+    expect 0 success db-2 firewall-cmd --reload
+    wait_for "3 of 3 voting members are healthy" db-2 provision members
     expect 0 "install ok installed" db-3 dpkg --status holdfast
     expect 0 "755 root 755 root 644 root" db-1 stat --printf '%a %U ' /usr/bin/holdfast /usr/share/doc/holdfast{,/runbook.md}
     operate 0 '"changed":0' "provision deploy cluster.toml --json"
