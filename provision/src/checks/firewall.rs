@@ -33,6 +33,8 @@ pub(crate) fn firewall(spec: &Spec) -> Firewall {
     let (filters, closed): (Vec<_>, Vec<_>) = ports.into_iter().filter_map(closure).unzip();
     match filters.first() {
         Some(filter) => Firewall::Closed(*filter, closed),
+        // firewalld and ufw work without that program.
+        None if of_host.lacks_nft() => Firewall::Unreadable("nft is not installed".to_owned()),
         None => of_host.ruleset_error().map_or(Firewall::Open, Firewall::Unreadable),
     }
 }

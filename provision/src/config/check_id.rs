@@ -226,7 +226,7 @@ checks! {
         question: "Does this host's firewall let clients and the other members in?",
         why: "Enterprise Linux closes all ports by default. A member that nobody reaches looks healthy from its own host.",
         measured: "The kernel's input chains (nft list ruleset), which also have the rules of firewalld and ufw, and IPAddressDeny of the server's unit, for the ports on which the server listens for other hosts. With the cluster's own CA, port 2382 counts too on a host that has the CA's key, or has no certificates yet. A rule that is not understood counts as open.",
-        threshold: "ok: the ports are open at least for some hosts, or no rule is known to close them. Warns: a port is closed. Not determined: only root can read the rules.",
+        threshold: "ok: the ports are open at least for some hosts, or no rule is known to close them. Warns: a port is closed. Not determined: only root can read the rules, and only with nft.",
         fix: "Admit the network of the members and clients, as with firewall-cmd --permanent --zone=trusted --add-source=NETWORK and firewall-cmd --reload, or with ufw allow proto tcp from NETWORK to any port 2379:2382.",
         source: "the defaults of Enterprise Linux 9 and Ubuntu 24.04",
     }

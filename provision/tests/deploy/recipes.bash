@@ -9,6 +9,7 @@ chain recipes \
     "nginx_writes_with_lua applications_of_the_recipes_are_deployed" \
     "api_server_starts_with_the_copied_files applications_of_the_recipes_are_deployed"
 
+# shellcheck disable=SC2034 # `chains` installs them.
 RECIPE_PACKAGES=patroni,python3-etcd,postgresql,nginx,libnginx-mod-http-lua,curl,libatomic1
 
 recipe() {

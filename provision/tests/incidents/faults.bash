@@ -90,6 +90,7 @@ limit_all_services() {
     on "$1" systemctl daemon-reload
 }
 
+# shellcheck disable=SC2153 # lib/judge.bash sets OUTPUT.
 change_the_unit_harmlessly() {
     on "$1" systemctl set-property --runtime holdfast CPUWeight=200
     write_lines "$1" "$DROP_IN" '[Service]' Environment=PASSWORD=hunter2

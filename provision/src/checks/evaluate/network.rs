@@ -49,7 +49,9 @@ pub(super) fn firewall(measured: &Measurements) -> Finding {
             Finding::new(id, Verdict::Warn, value, THRESHOLD)
                 .advice(format!("{} to them", filter.action("other hosts")))
         }
-        Firewall::Unreadable(why) => unknown(id, THRESHOLD, why).advice("run the check as root"),
+        Firewall::Unreadable(why) => {
+            unknown(id, THRESHOLD, why).advice("run the check as root, with nftables installed")
+        }
     }
 }
 

@@ -79,6 +79,10 @@ impl Filters {
         }
     }
 
+    pub(crate) fn lacks_nft(&self) -> bool {
+        matches!(self.ruleset, Ok(None))
+    }
+
     /// Why the firewall cannot be read.
     pub(crate) fn ruleset_error(&self) -> Option<String> {
         self.ruleset.as_ref().err().map(ListingError::to_string)
