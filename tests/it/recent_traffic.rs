@@ -149,10 +149,10 @@ async fn user_is_served_by_requests_and_by_an_idle_watch() {
         user.map(|user| user.silent_seconds)
     };
     conditions(&observer).await;
-    let reported = wait_for(&observer, |reported| silence(reported, "watcher").is_some()).await;
-    assert!(
-        silence(&reported, "job") > silence(&reported, "watcher"),
-        "{reported:?}"
-    );
+    let reported = wait_for(&observer, |reported| {
+        let both = silence(reported, "job").zip(silence(reported, "watcher"));
+        both.is_some_and(|(job, watcher)| job >= watcher + 5)
+    })
+    .await;
     assert_eq!(silence(&reported, "app"), None, "it has only asked for the version");
 }
