@@ -203,10 +203,13 @@ fn uncommitted_setting_is_no_revert_but_comments_and_line_endings_do_not_matter(
     let team = Team::after_change();
     team.git("update-index --assume-unchanged common.toml");
     team.set_quota(1);
-    team.check(Origin::Uncommitted);
+    let why = problem(&team.read("envs/prod.toml")).expect("git hides the change");
+    assert!(why.contains("its commit lacks these settings"), "{why}");
+    team.check(Origin::GitFailed(why));
     assert_eq!(commit_of(&team.read("envs/prod.toml")), None);
 
     team.git("update-index --no-assume-unchanged common.toml");
+    team.check(Origin::Uncommitted);
     team.commit();
     team.write(
         "common.toml",
