@@ -65,7 +65,7 @@ impl Configuration {
 #[derive(Debug, thiserror::Error)]
 #[error("cannot read the configuration {}: {source}", path.display())]
 pub(crate) struct ConfigUnreadable {
-    path: PathBuf,
+    pub(crate) path: PathBuf,
     pub(crate) source: std::io::Error,
 }
 
@@ -362,7 +362,7 @@ fn read_drop_ins(global: &GlobalArguments, dir: &str) -> Result<Vec<Layer>, Comm
 }
 
 /// Whether `error` means that nothing is at `path`. A link may lead to a volume that is not mounted.
-fn is_absent(path: &Path, error: &std::io::Error) -> bool {
+pub(crate) fn is_absent(path: &Path, error: &std::io::Error) -> bool {
     error.kind() == std::io::ErrorKind::NotFound && !path.is_symlink()
 }
 

@@ -20,8 +20,7 @@ use crate::host::network::addresses::own_addresses;
 use crate::host::os_update::kernel_fallback;
 use crate::host::{RealHost, ServerBinary, check_data_disk, file_error, has_data, server_damage};
 use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
-use crate::invocation::prepare::list_drop_ins;
-use crate::invocation::prepare::{WhenMissing, configuration};
+use crate::invocation::prepare::{WhenMissing, configuration, is_absent, list_drop_ins};
 use crate::maintenance::commands::upgrade;
 use crate::output::Output;
 use crate::pki::{self, CaCopy, CertDir, PkiInventory, TrustedCas};
@@ -296,7 +295,7 @@ pub(crate) fn config_files() -> Result<Vec<ConfigFile>, CommandError> {
         let path = path.display().to_string();
         match std::fs::read_to_string(&path) {
             Ok(text) => files.push(ConfigFile { path, text }),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            Err(error) if is_absent(path.as_ref(), &error) => {}
             Err(error) => return Err(file_error("read", path)(error).into()),
         }
     }

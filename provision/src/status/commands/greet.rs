@@ -12,7 +12,7 @@ use crate::diagnosis::{Advice, Finding, Observation, Observer, Scope};
 use crate::exit_code::Exit;
 use crate::host::unit_state;
 use crate::invocation::arguments::GlobalArguments;
-use crate::invocation::prepare::{ConfigUnreadable, WhenMissing, configuration};
+use crate::invocation::prepare::{ConfigUnreadable, WhenMissing, configuration, is_absent};
 use crate::output::{Output, sanitize};
 use crate::paths::{self, SERVER_UNIT};
 use crate::setup::first_boot_state;
@@ -171,12 +171,9 @@ fn next_step(advice: &Advice, purpose: String) -> (String, String) {
 }
 
 fn without_configuration(error: &CommandError, is_first_boot: bool) -> Greeting {
-    let cause = error
-        .downcast_ref::<ConfigUnreadable>()
-        .map(|unreadable| unreadable.source.kind());
-    match cause {
-        Some(ErrorKind::NotFound) => unconfigured(is_first_boot),
-        Some(ErrorKind::PermissionDenied) => {
+    match error.downcast_ref::<ConfigUnreadable>() {
+        Some(unreadable) if is_absent(&unreadable.path, &unreadable.source) => unconfigured(is_first_boot),
+        Some(unreadable) if unreadable.source.kind() == ErrorKind::PermissionDenied => {
             let unit = unit_state(SERVER_UNIT).unwrap_or_else(|| "unknown".to_owned());
             greeting(
                 format!("the server's unit is {unit}; only root can see more."),
