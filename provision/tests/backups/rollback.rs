@@ -313,20 +313,24 @@ fn archive_after_snapshot(is_rolled_back: bool) -> String {
     wait_for("the write", || members[2].get("lost"));
     host.backup("archive", &["--once"]).expect(0);
 
-    let term = |member: &Member| member.status().expect("a status").raft_term;
-    let term_of_lost_write = term(&members[2]);
     members[2].stop(Signal::SIGTERM);
     if is_rolled_back {
+        // A leader hands over when it stops, so the term is read afterwards.
+        let term = |member: &Member| member.status().expect("a status").raft_term;
+        let last_term = term(&members[0]).max(term(&members[1]));
         members[1].stop(Signal::SIGKILL);
         roll_back(&mut members[..2]);
 
-        // Split votes may have given the third member a later term. It would then win an election instead of getting a snapshot.
-        while term(&members[0]) <= term_of_lost_write {
+        // With a later term, the third member would win an election, or refuse the snapshot.
+        while term(&members[0]) <= last_term {
             while_stopped(&mut members[..2], |_, _| {});
         }
     }
     members[0].fill(100, 1);
     members[0].put("late", "x");
+
+    // A leader keeps entries for a follower until it has been silent for an election timeout. A restart drops them.
+    while_stopped(&mut members[..2], |_, _| {});
     members[2].restart();
     members[2].wait_until_ready();
     wait_for("the snapshot", || members[2].get("late"));
