@@ -329,6 +329,15 @@ async fn expect_responses(product: Product, client: &Client, token: &str, list: 
     }
 }
 
+/// The response to a request for keys with a signed token from before a change of another user.
+fn after_change_of_others(product: Product) -> &'static str {
+    if product == Product::Holdfast {
+        "ok"
+    } else {
+        OLD_REVISION
+    }
+}
+
 /// The lowest bcrypt cost, so that hashing is fast.
 const MIN_BCRYPT_COST: [&str; 2] = ["--bcrypt-cost", "4"];
 
@@ -919,7 +928,7 @@ async fn jwt_is_valid_until_auth_revision_changes() {
             let list = vec![
                 (AuthCall::Put("a"), "ok"),
                 (AuthCall::UserAdd("u", "pw"), "ok"),
-                (AuthCall::Put("a"), OLD_REVISION),
+                (AuthCall::Put("a"), after_change_of_others(product)),
             ];
             expect_responses(product, &client, &token, list).await;
             // The token is still valid after a restart, because it is not stored anywhere.
@@ -976,8 +985,8 @@ async fn jwt_private_key_alone_signs_and_verifies() {
                 (AuthCall::Put("b"), "ok"),
                 (AuthCall::RoleAdd("r"), "ok"),
                 // The first read is linearizable, the second serializable.
-                (AuthCall::Get("a", ""), OLD_REVISION),
-                (AuthCall::Get("aa", ""), OLD_REVISION),
+                (AuthCall::Get("a", ""), after_change_of_others(product)),
+                (AuthCall::Get("aa", ""), after_change_of_others(product)),
                 (AuthCall::RoleAdd("s"), "ok"),
                 (AuthCall::LeaseTimeToLive(7, true), "ok"),
                 (AuthCall::LeaseList, "ok"),

@@ -1,6 +1,5 @@
 //! Protocol behaviour that gRPC libraries expect from a server, beyond the etcd API.
 
-use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::dynamic_client::{DynamicClient, framed};
 use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::Product;
@@ -156,20 +155,4 @@ async fn raft_log_stream_starting_after_index_u64_max_does_not_panic() {
         data.expect("the stream is not reset");
     }
     assert!(!member.log().contains("panicked"), "{}", member.log());
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unfinished_requests_of_one_connection_have_a_memory_limit() {
-    let member = FIXTURE.start(Product::Holdfast).await;
-    let mut raw = RawGrpc::connect(&member.endpoint(), 1 << 20);
-    for _ in 0..300 {
-        let stream = raw.open("KV/Put", &[]);
-        raw.announce(stream, 1 << 20);
-    }
-    assert_contains(&String::from_utf8_lossy(&raw.next_frame().payload), "unfinished");
-    member
-        .client()
-        .put("k", vec![0; 1 << 20])
-        .await
-        .expect("another connection is served");
 }

@@ -51,6 +51,7 @@ mod maintenance;
 mod membership;
 mod metrics;
 mod mixed_clusters;
+mod neighbours;
 mod observability;
 mod offline_tools;
 mod overload;

@@ -100,14 +100,9 @@ async fn stalled_handshakes_do_not_block_other_clients() {
         }
     }
     let more = secure.member.resident_bytes().saturating_sub(before);
-    // A connection takes 29 KiB, so all of them would take 280 MiB. The 1,024 that the server keeps take 29 MiB, and the
-    // allocator holds about as much again of the ones that were closed.
-    assert!(more < 2 * MEMORY_BYTES_MAX, "{more} more bytes for idle connections");
-    let files = std::fs::read_dir(format!("/proc/{}/fd", secure.member.pid()))
-        .expect("readable")
-        .count();
-    assert!(files < 2_000, "{files} files are open");
-    // The server also closes the last connection, although no later connection has displaced it.
+    // A handshake takes 29 KiB, so all of them would take 280 MiB.
+    assert!(more < MEMORY_BYTES_MAX, "{more} more bytes for idle connections");
+    // The server closes a silent connection, although no later one has displaced it.
     let last = silent.pop().expect("many");
     assert_eq!(read_to_end(last), b"");
 }
@@ -315,8 +310,8 @@ async fn frame_floods_close_the_connection() {
 async fn large_responses_wait_for_memory_budget() {
     const VALUE_BYTES: usize = 512 << 10;
     const VALUES: usize = 8;
-    /// Enough for two responses, but not for three.
-    const BUDGET_BYTES: u64 = 10 << 20;
+    /// One client's share is enough for two responses, but not for three.
+    const BUDGET_BYTES: u64 = 15 << 20;
     let budget = BUDGET_BYTES.to_string();
     let (member, _) = start(&["--answer-memory-bytes", &budget]).await;
     let client = member.client();
@@ -645,6 +640,7 @@ async fn memory_limits_are_logged_at_the_start() {
     assert!(available < 1 << 50, "{line}");
     assert_eq!(limits["response-bytes"], 64 << 20);
     assert_eq!(limits["unfinished-request-bytes"], available / 8);
+    assert_eq!(limits["handshake-bytes"], available / 8);
     assert_eq!(limits["watcher-bytes"], available / 4);
     assert_eq!(limits["snapshot-log-bytes"], (available / 4).max(512 << 20));
 }

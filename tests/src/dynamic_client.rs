@@ -164,8 +164,16 @@ impl DynamicClient {
     /// # Panics
     /// If the server does not listen.
     pub async fn connect(endpoint: &str) -> DynamicClient {
+        DynamicClient::connect_as(endpoint, Identity::Root).await
+    }
+
+    /// Like [`DynamicClient::connect`], with a choice of the certificate.
+    ///
+    /// # Panics
+    /// If the server does not listen.
+    pub async fn connect_as(endpoint: &str, identity: Identity) -> DynamicClient {
         let address = endpoint.trim_start_matches("https://");
-        let tls = (address != endpoint).then(|| pki::client_config(Identity::Root));
+        let tls = (address != endpoint).then(|| pki::client_config(identity));
         let uri = address.parse().expect("host:port");
         let connection = Connector::new(tls, std::time::Duration::MAX).call(uri).await;
         let handshake = h2::client::handshake(connection.expect("the server listens").into_inner()).await;
@@ -357,7 +365,14 @@ impl DynamicClient {
         response.await
     }
 
-    async fn open_stream<V>(
+    /// Sends the head of a POST request.
+    ///
+    /// # Errors
+    /// If the connection has failed.
+    ///
+    /// # Panics
+    /// If a header is invalid.
+    pub async fn open_stream<V>(
         &self,
         path: &str,
         headers: &[(&str, V)],

@@ -130,6 +130,8 @@ pub struct Member {
     environment: Vec<(String, String)>,
     /// The limit of open files, instead of the test's own.
     files_max: Option<usize>,
+    /// A file that replaces `/proc/meminfo`.
+    meminfo: Option<PathBuf>,
     log: PathBuf,
     security: Security,
     /// Whether the next wait for readiness enables authentication.
@@ -160,6 +162,7 @@ impl Member {
             flags: flags.iter().map(ToString::to_string).collect(),
             environment: Vec::new(),
             files_max: None,
+            meminfo: None,
             security,
             is_auth_pending: false,
             has_default_flags: true,
@@ -173,6 +176,21 @@ impl Member {
         for (name, value) in variables {
             self.environment.push((name.to_string(), value.to_string()));
         }
+    }
+
+    /// From its next start on, the member derives its limits from this much memory. It needs root.
+    ///
+    /// # Panics
+    /// If a file cannot be written.
+    pub fn limit_memory(&mut self, bytes: u64) {
+        let meminfo = self.dir().sibling_path("meminfo");
+        fs::write(&meminfo, format!("MemTotal: {} kB\n", bytes >> 10)).expect("written");
+        self.meminfo = Some(meminfo);
+    }
+
+    /// A client of another member of the cluster.
+    pub fn peer_client(&self) -> Client {
+        self.peers[0].client()
     }
 
     /// Has no effect in a fixture without authentication.
@@ -204,6 +222,11 @@ impl Member {
         }
         if let Some(files_max) = self.files_max {
             words.extend(["prlimit", &format!("--nofile={files_max}")].map(OsString::from));
+        }
+        if let Some(meminfo) = &self.meminfo {
+            let script = r#"mount --bind "$0" /proc/meminfo && exec "$@""#;
+            words.extend(["unshare", "--mount", "sh", "-c", script].map(OsString::from));
+            words.push(meminfo.into());
         }
         words.push(self.product.program().into());
         let mut command = Command::new(&words[0]);

@@ -20,6 +20,10 @@ pub enum Identity {
     Root,
     /// It has no common name, so it names no user.
     Anonymous,
+    /// Its common name is `steady`.
+    Steady,
+    /// Its common name is `neighbour`.
+    Neighbour,
 }
 
 /// The directory with the files. The first test that needs it creates it next to its executable.
@@ -73,6 +77,8 @@ fn generate(directory: &Path) {
         ("peer", Some("peer")),
         ("client", Some("root")),
         ("anonymous", None),
+        ("steady", Some("steady")),
+        ("neighbour", Some("neighbour")),
     ] {
         let key = new_key();
         let certificate = params(common_name).signed_by(&key, &authority).expect("a certificate");
@@ -96,10 +102,15 @@ pub(crate) fn server_flags() -> Vec<String> {
 }
 
 /// The TLS configuration of a client.
-pub(crate) fn client_config(identity: Identity) -> Arc<ClientConfig> {
+///
+/// # Panics
+/// If the files cannot be read.
+pub fn client_config(identity: Identity) -> Arc<ClientConfig> {
     let own = directory().join(match identity {
         Identity::Root => "client",
         Identity::Anonymous => "anonymous",
+        Identity::Steady => "steady",
+        Identity::Neighbour => "neighbour",
     });
     let read = |path: PathBuf| CertificateDer::from_pem_file(path).expect("a certificate");
     let key = PrivateKeyDer::from_pem_file(own.with_extension("key")).expect("a key");

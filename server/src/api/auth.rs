@@ -17,7 +17,7 @@ use proto::etcdserverpb::{
     AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse, InternalAuthenticateRequest,
     InternalRaftRequest, ResponseHeader,
 };
-use state_machine::{PasswordCheck, ROOT, RequestError};
+use state_machine::{Auth, PasswordCheck, ROOT, RequestError};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, async_trait};
 
@@ -64,11 +64,7 @@ impl AuthService {
         field: fn(&mut InternalRaftRequest) -> &mut Option<T>,
     ) -> Result<Option<ResponseHeader>, Status> {
         let caller = self.member.caller(&request)?;
-        // Entries check this too, but a caller without permission must not fill the log.
-        let mut allowed = caller.require_root(&self.member.state());
-        if allowed.is_err() {
-            allowed = caller.require_root(&*self.member.linearizable_state().await?);
-        }
+        let allowed = self.member.authorize(|state| caller.require_root(state)).await;
         let mut audit = Audit::begin(&request, &caller, action, &target(request.get_ref()));
         audit.check(allowed)?;
         let mut raft_request = InternalRaftRequest::default();
@@ -148,7 +144,7 @@ impl AuthService {
                 PasswordCheck::NoPassword => return failed("the user has no password", Status::unknown(NO_PASSWORD)),
                 PasswordCheck::Hash(hash) => hash,
             };
-            let password = password.to_owned();
+            let (password, checked_hash) = (password.to_owned(), hash.clone());
             let matches = self.run_hashing(move || auth::matches(&password, &hash));
             if !matches.await? {
                 return failed("wrong password", from_request_error(RequestError::AuthFailed));
@@ -175,8 +171,9 @@ impl AuthService {
             };
             let (result, revision) = self.member.submit(&Caller::member(), request).await?;
 
-            // 3. Start over if any user has changed since step 1, because the checked password may no longer be valid.
-            if self.member.state().auth.revision() != state.auth.revision() {
+            // 3. Start over if the password has changed since step 1.
+            let state = self.member.state();
+            if !state.auth.is_enabled() || state.auth.password_check(name) != PasswordCheck::Hash(checked_hash) {
                 continue;
             }
             let header = self.member.header(revision);
@@ -196,6 +193,11 @@ impl AuthService {
             return Ok((token, header));
         }
     }
+}
+
+/// Applying an entry checks this too, but a member that runs etcd would stop.
+fn check_name(name: &str) -> Result<(), Status> {
+    Auth::check_name(name).map_err(from_request_error)
 }
 
 #[async_trait]
@@ -252,6 +254,7 @@ impl auth_server::Auth for AuthService {
         mut request: Request<AuthUserAddRequest>,
     ) -> Result<Response<AuthUserAddResponse>, Status> {
         let add = request.get_mut();
+        check_name(&add.name)?;
         let password = std::mem::take(&mut add.password);
         if add.options.is_some_and(|options| options.no_password) {
             add.hashed_password.clear();
@@ -370,6 +373,7 @@ impl auth_server::Auth for AuthService {
     }
 
     async fn role_add(&self, request: Request<AuthRoleAddRequest>) -> Result<Response<AuthRoleAddResponse>, Status> {
+        check_name(&request.get_ref().name)?;
         let header = self
             .change(
                 request,

@@ -206,6 +206,7 @@ impl LocalMember {
     /// with the state from which the keys are read.
     pub(crate) async fn keys_of_lease(
         &self,
+        caller: &Caller,
         id: LeaseId,
         check: impl Fn(&AppliedState) -> Result<(), Status>,
     ) -> Result<(Vec<Bytes>, MemoryPermit), Status> {
@@ -221,13 +222,13 @@ impl LocalMember {
             };
             let prefixes = lease.key_count() * KEY_PREFIX_BYTES_MAX;
             let bytes = FIXED_FIELDS_BYTES_MAX + prefixes + lease.key_bytes();
-            if let Some(permit) = self.try_reserve_memory(permit, bytes)? {
+            if let Some(permit) = self.try_reserve_memory(caller, permit, bytes)? {
                 let list = move || lease.copy_keys();
                 let keys = self.build_response(&permit, list).await?;
                 return Ok((keys, permit));
             }
             drop(lease);
-            permit = self.reserve_memory(bytes).await?;
+            permit = self.reserve_memory(&caller.memory_owner(), bytes).await?;
         }
     }
 
@@ -293,6 +294,10 @@ impl lease_server::Lease for LeaseService {
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
         let caller = self.member.caller(&request)?;
         caller.require_user(&self.member.state())?;
+        let id = LeaseId(request.get_ref().id);
+        self.member
+            .authorize(|state| caller.require_lease_write(state, id))
+            .await?;
         let request = InternalRaftRequest {
             lease_revoke: Some(request.into_inner()),
             ..Default::default()
@@ -337,7 +342,7 @@ impl lease_server::Lease for LeaseService {
                 self.member.linearizable_state().await?;
             }
             let check = |state: &AppliedState| caller.require_lease_read(state, id);
-            self.member.keys_of_lease(id, check).await?
+            self.member.keys_of_lease(&caller, id, check).await?
         } else {
             Default::default()
         };
@@ -361,13 +366,13 @@ impl lease_server::Lease for LeaseService {
         caller.require_user(&self.member.state())?;
         let count = self.member.state().leases.len();
         let bytes = FIXED_FIELDS_BYTES_MAX + count * LEASE_STATUS_BYTES_MAX;
-        let mut permit = self.member.reserve_memory(bytes).await?;
+        let mut permit = self.member.reserve_memory(&caller.memory_owner(), bytes).await?;
         loop {
-            let (lease, caller) = (self.clone(), caller.clone());
-            let list = move || lease.list(&caller);
+            let (lease, reader) = (self.clone(), caller.clone());
+            let list = move || lease.list(&reader);
             let list = self.member.build_response(&permit, list).await??;
             let bytes = list.encoded_len();
-            let response = self.member.response_with_permit(permit, list, bytes);
+            let response = self.member.response_with_permit(&caller, permit, list, bytes);
             match response.await? {
                 Break(response) => return Ok(response),
                 Continue(larger) => permit = larger,

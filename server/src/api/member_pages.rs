@@ -4,6 +4,7 @@ use std::future::ready;
 use std::sync::Arc;
 
 use consensus::NodeId;
+use http::{Extensions, HeaderMap};
 use mvcc::{KeyRange, RangeQuery};
 use nix::sys::resource::{Resource, getrlimit};
 use serde_json::json;
@@ -11,9 +12,11 @@ use state_machine::AlarmKind;
 
 use super::conditions::filling_prefixes;
 use crate::config::{Config, ListenTls};
+use crate::handle::credentials::CallMetadata;
 use crate::handle::local_member::{LocalMember, MESSAGE_OVERHEAD};
-use crate::http::{Alarms, CallLimits, CheckFuture, StatusProvider, Versions};
+use crate::http::{Alarms, CallLimits, CheckFuture, StatusProvider, Versions, remote_address};
 use crate::sys::clock;
+use crate::sys::memory_budget::BufferMemory;
 use crate::tasks::prefix_metrics::PrefixMetricsCache;
 use crate::telemetry::metrics::Metrics;
 
@@ -157,6 +160,12 @@ impl StatusProvider for MemberPages {
             message_bytes: limits.request_bytes + MESSAGE_OVERHEAD,
             slow_threshold: limits.slow_request,
         }
+    }
+
+    fn request_memory(&self, headers: &HeaderMap, extensions: &Extensions) -> BufferMemory {
+        let credentials = CallMetadata::from_headers(headers).credentials(extensions.get());
+        let owner = self.member.memory_owner(&credentials, remote_address(extensions));
+        BufferMemory::new(self.member.request_memory.clone(), owner)
     }
 
     fn is_auth_enabled(&self) -> bool {

@@ -78,10 +78,13 @@ impl OwnershipCall {
         Request::from_parts(self.metadata.clone(), self.extensions.clone(), message)
     }
 
+    fn credentials(&self) -> Credentials {
+        Credentials::from_request(&self.sub_request(())).into_owned()
+    }
+
     async fn execute<M: Message + Default>(&self, request: KvRequest) -> Result<M, Status> {
-        let credentials = Credentials::from_request(&self.sub_request(())).into_owned();
         let kv = KvService::new(self.member.clone());
-        let response = kv.execute(credentials, request).await;
+        let response = kv.execute(self.credentials(), request).await;
         let message = response.map_err(strip_etcd_code)?.into_bytes();
         kv::decode(message.slice(PREFIX_BYTES..))
     }
@@ -114,9 +117,11 @@ impl OwnershipCall {
     /// Puts a key for the lease into the queue for a name. If the lease already has a key in that queue, returns the
     /// existing key.
     pub(super) async fn enqueue(&self, name: &[u8], lease: i64, value: Bytes) -> Result<QueuedKey, Status> {
-        let lease = match lease {
-            0 => self.grant().await?,
-            lease => lease,
+        let needs_grant = lease == 0;
+        let lease = if needs_grant {
+            self.member.requests.new_lease_id()
+        } else {
+            lease
         };
         let key = ownership_key(name, lease);
         let put = PutRequest {
@@ -135,6 +140,12 @@ impl OwnershipCall {
             success: vec![operation(Operation::RequestPut(put)), owner.clone()],
             failure: vec![operation(Operation::RequestRange(get)), owner],
         };
+        if needs_grant {
+            // A denied call must leave no lease behind.
+            let kv = KvService::new(self.member.clone());
+            kv.authorize(&self.credentials(), &txn).await.map_err(strip_etcd_code)?;
+            self.grant(lease).await?;
+        }
         let mut response = self.run_enqueue_txn(&key, txn).await?;
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         let mut last_pair = || match response.responses.pop()?.response? {
@@ -176,11 +187,11 @@ impl OwnershipCall {
         response
     }
 
-    async fn grant(&self) -> Result<i64, Status> {
-        let request = LeaseGrantRequest { ttl: LEASE_TTL, id: 0 };
+    async fn grant(&self, id: i64) -> Result<(), Status> {
+        let request = LeaseGrantRequest { ttl: LEASE_TTL, id };
         let leases = LeaseService::new(self.member.clone());
         let response = leases.lease_grant(self.sub_request(request)).await;
-        Ok(response.map_err(strip_etcd_code)?.into_inner().id)
+        response.map(drop).map_err(strip_etcd_code)
     }
 
     /// Waits until no key under a name is older than `queued`. Returns a read of that key, made afterwards, or `None`

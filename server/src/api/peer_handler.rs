@@ -16,6 +16,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tonic::{Code, Status};
 
 use crate::config::ETCD_VERSION;
+use crate::handle::caller::Caller;
 use crate::handle::local_member::LocalMember;
 use crate::http::SERVER_HEADER;
 use crate::peer::{BoxFuture, CLUSTER_ID, PeerRequest, TransportHandler, is_grpc};
@@ -336,7 +337,7 @@ async fn time_to_live(member: &LocalMember, body: Bytes) -> Result<Response<Byte
     };
     // Only etcd members ask the leader for the keys. A Holdfast follower reads them from its own state.
     let (keys, permit) = if params.keys {
-        member.keys_of_lease(id, |_| Ok(())).await?
+        member.keys_of_lease(&Caller::member(), id, |_| Ok(())).await?
     } else {
         Default::default()
     };

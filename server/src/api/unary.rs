@@ -12,9 +12,10 @@ use super::watch::InlineWatch;
 use super::{Api, admit, stream_end};
 use crate::handle::credentials::{CallMetadata, Credentials};
 use crate::handle::local_member::{LocalMember, MESSAGE_OVERHEAD};
-use crate::http::{self, CallHead, FastPathService, StreamHandler, StreamSetup};
+use crate::http::{self, CallHead, FastPathService, RemoteAddress, StreamHandler, StreamSetup};
 use crate::rpc::methods::RpcMethod;
 use crate::rpc::response_memory::MemoryPermit;
+use crate::sys::memory_budget::{BufferMemory, Owner};
 
 impl FastPathService for Api {
     fn accepts(&self, call: &'static RpcMethod) -> bool {
@@ -33,7 +34,11 @@ impl FastPathService for Api {
         let end = stream_end::for_call(&self.member, head.call, metadata.requires_leader(), &credentials);
         let member = self.member.clone();
         let mut request = Request::new(());
+        let owner = member.memory_owner(&credentials, head.remote);
         request.extensions_mut().insert(member.pin_login(credentials));
+        if let Some(remote) = head.remote {
+            request.extensions_mut().insert(RemoteAddress(remote));
+        }
         let handler: Box<dyn StreamHandler> = match &head.call.service[..] {
             "etcdserverpb.Watch" => Box::new(InlineWatch::new(member, request)),
             _ => Box::new(RenewalStream::new(LeaseService::new(member), request)),
@@ -41,6 +46,7 @@ impl FastPathService for Api {
         Some(StreamSetup {
             handler,
             end,
+            input_memory: BufferMemory::new(self.member.request_memory.clone(), owner),
             message_bytes_max: self.member.limits().request_bytes + MESSAGE_OVERHEAD,
         })
     }
@@ -53,8 +59,8 @@ impl FastPathService for Api {
         self.member.requests.batch(work);
     }
 
-    fn try_reserve(&self, bytes: u64) -> Option<MemoryPermit> {
-        self.member.response_memory.try_acquire(bytes).ok()?
+    fn reserve_unread(&self, owner: &Owner, bytes: usize) -> Option<MemoryPermit> {
+        self.member.response_memory.acquire_for_unread(owner, bytes)
     }
 }
 

@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use mvcc::{KeyRange, LeaseId};
-use state_machine::{Identity, RequestError, Txn, key_range};
+use state_machine::{ANY_AUTH_REVISION, Identity, RequestError, Txn, key_range};
 use tonic::Status;
 
 use crate::handle::status::from_request_error;
+use crate::sys::memory_budget::Owner;
 use crate::telemetry::refused_clients::Denial;
 use crate::telemetry::trace;
 use crate::threads::views::AppliedState;
@@ -32,6 +33,34 @@ impl Caller {
     /// identity.
     pub(crate) fn identity(&self) -> Option<&Identity> {
         self.identity.as_ref()
+    }
+
+    pub(crate) fn user(&self) -> Option<&str> {
+        self.identity().map(|identity| identity.user.as_str())
+    }
+
+    /// The holder of the memory for the response to the current call.
+    pub(crate) fn memory_owner(&self) -> Owner {
+        Owner::new(self.user(), trace::current().and_then(|trace| trace.client))
+    }
+
+    /// Whether a change of users that is applied first makes an entry of this caller fail. It must, because the change may
+    /// be a new password that this member does not know yet.
+    pub(crate) fn can_be_outdated(&self) -> bool {
+        self.identity()
+            .is_some_and(|identity| identity.auth_revision < ANY_AUTH_REVISION)
+    }
+
+    /// The caller for the second attempt of an outdated entry, unless its own password has changed. `state` has applied that
+    /// entry, and so every change that was acknowledged before the request began. Later ones need not outdate it.
+    pub(crate) fn confirmed_by(&self, state: &AppliedState) -> Result<Caller, Status> {
+        match self.identity() {
+            Some(identity) if !state.auth.predates_password(identity) => Ok(Caller::identified(Some(Identity {
+                user: identity.user.clone(),
+                auth_revision: ANY_AUTH_REVISION,
+            }))),
+            _ => Err(from_request_error(RequestError::AuthOldRevision)),
+        }
     }
 
     /// Accepts any existing user, and any caller while auth is off. A signed token or a certificate may name a user

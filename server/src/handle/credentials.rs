@@ -1,15 +1,17 @@
 //! The metadata of a call, and how its credentials become a [`Caller`].
 
 use std::borrow::Cow;
+use std::net::SocketAddr;
 
 use http::HeaderMap;
-use state_machine::{Identity, PasswordCheck, RequestError};
+use state_machine::{ANY_AUTH_REVISION, Identity, PasswordCheck, RequestError};
 use tonic::{Request, Status};
 
 use crate::handle::caller::Caller;
 use crate::handle::local_member::LocalMember;
 use crate::handle::status::from_request_error;
 use crate::http::ClientCertificate;
+use crate::sys::memory_budget::Owner;
 use crate::threads::views::AppliedState;
 
 /// The metadata that the server acts on. If a field is repeated, the first value is used.
@@ -105,24 +107,27 @@ impl LocalMember {
         if !auth.is_enabled() {
             return Ok(Caller::default());
         }
-        let current = |user: &String| Identity {
-            user: user.clone(),
+        let current = |user: String| Identity {
+            user,
             auth_revision: auth.revision(),
         };
         let identity = match (&credentials.token, &credentials.login) {
             (Some(token), Some((user, password))) if auth.password_check(user) == *password => {
                 self.tokens.refresh(token);
-                Some(current(user))
+                Some(current(user.clone()))
             }
             (Some(token), _) => {
                 let identity = self.tokens.identity(token, auth).map_err(|_| invalid_token())?;
-                // etcd compares the revision only for keys, so that an old token of root could still change users.
+                // In etcd, any change of users outdates every signed token, but only for keys.
                 if auth.predates_password(&identity) {
                     return Err(from_request_error(RequestError::AuthOldRevision));
                 }
-                Some(identity)
+                Some(current(identity.user))
             }
-            (None, _) => credentials.certificate.as_ref().map(|it| current(&it.common_name)),
+            (None, _) => credentials.certificate.as_ref().map(|certificate| Identity {
+                user: certificate.common_name.clone(),
+                auth_revision: ANY_AUTH_REVISION,
+            }),
         };
         Ok(Caller::identified(identity))
     }
@@ -135,7 +140,7 @@ impl LocalMember {
         let token = credentials.token.as_ref().filter(|_| auth.is_enabled());
         let login = token
             .and_then(|token| self.tokens.identity(token, auth).ok())
-            .filter(|identity| identity.auth_revision == auth.revision())
+            .filter(|identity| !auth.predates_password(identity))
             .map(|identity| (auth.password_check(&identity.user), identity.user))
             .filter(|(password, _)| *password != PasswordCheck::NoUser)
             .map(|(password, user)| (user, password));
@@ -145,30 +150,46 @@ impl LocalMember {
     /// Completes when the user of a stream is deleted, or when the password with which it has logged in is replaced.
     /// `None` for a stream without a user.
     pub(crate) fn logout(&self, credentials: &Credentials) -> Option<impl Future<Output = Status> + Send + use<>> {
-        let mut changes = self.views.watch_auth();
-        let auth = changes.borrow_and_update().clone();
+        let (views, auth) = (self.views.clone(), self.views.load().auth.clone());
         let has_token = credentials.token.is_some();
         let user = match &credentials.token {
             Some(token) => self.tokens.identity(token, &auth).ok()?.user,
             None => credentials.certificate.as_ref()?.common_name.clone(),
         };
         let mut password = auth.password_check(&user);
+        let mut grants = views.watch_grants(Some(user.clone()));
         Some(async move {
-            while changes.changed().await.is_ok() {
-                let auth = changes.borrow_and_update().clone();
-                let before = std::mem::replace(&mut password, auth.password_check(&user));
-                if !auth.is_enabled() || before == password {
-                    continue;
-                }
-                if has_token {
+            loop {
+                let (is_enabled, latest) = {
+                    let auth = &views.load().auth;
+                    (auth.is_enabled(), auth.password_check(&user))
+                };
+                let has_changed = std::mem::replace(&mut password, latest) != password && is_enabled;
+                if has_changed && has_token {
                     return invalid_token();
                 }
-                if password == PasswordCheck::NoUser {
+                if has_changed && password == PasswordCheck::NoUser {
                     return from_request_error(RequestError::PermissionDenied);
                 }
+                grants.changed().await;
             }
-            std::future::pending().await
         })
+    }
+
+    /// The holder of the memory that a call takes.
+    pub(crate) fn memory_owner(&self, credentials: &Credentials, address: Option<SocketAddr>) -> Owner {
+        let caller = self.caller_in(&self.views.load(), credentials).unwrap_or_default();
+        Owner::new(caller.user(), address)
+    }
+
+    /// Runs a check before a proposal, so that a denied request does not fill the log. A denial counts only in a
+    /// linearizable state, because this member may be behind, and the permission new.
+    pub(crate) async fn authorize<T>(&self, check: impl Fn(&AppliedState) -> Result<T, Status>) -> Result<T, Status> {
+        let permitted = check(&self.views.load());
+        match permitted {
+            Ok(permitted) => Ok(permitted),
+            Err(_) => check(&*self.linearizable_state().await?),
+        }
     }
 
     /// Whether the token may come from a log entry that this member has not applied yet.

@@ -33,7 +33,7 @@ use crate::rpc::response_memory::{MemoryPermit, ResponseMemory};
 use crate::space::SpaceGuard;
 use crate::space::load_log::LoadLog;
 use crate::sys::clock;
-use crate::sys::memory_budget::MemoryBudget;
+use crate::sys::memory_budget::{MemoryBudget, Owner};
 use crate::sys::read_pool::ReadPools;
 use crate::telemetry::logging::format_size;
 use crate::telemetry::metrics::Metrics;
@@ -148,6 +148,7 @@ pub(crate) struct LocalMember {
     pub(crate) space: Arc<SpaceGuard>,
     pub(crate) load_log: LoadLog,
     pub(crate) watcher_memory: MemoryBudget,
+    pub(crate) request_memory: MemoryBudget,
     pub(crate) scrub: ScrubState,
     pub(crate) stopping: AtomicBool,
     /// Cancelled once this member knows that it was removed from the cluster.
@@ -266,20 +267,22 @@ impl LocalMember {
     /// repeat the read with the returned permit.
     pub(crate) async fn response_with_permit<M>(
         &self,
+        caller: &Caller,
         permit: MemoryPermit,
         message: M,
         bytes: usize,
     ) -> Result<ControlFlow<Response<M>, MemoryPermit>, Status> {
-        if let Some(permit) = self.try_reserve_memory(permit, bytes)? {
+        if let Some(permit) = self.try_reserve_memory(caller, permit, bytes)? {
             return Ok(Break(attach_permit(message, permit)));
         }
         drop(message);
-        Ok(Continue(self.reserve_memory(bytes).await?))
+        Ok(Continue(self.reserve_memory(&caller.memory_owner(), bytes).await?))
     }
 
     /// Returns `permit` if it covers `bytes`; otherwise a new permit, if memory is available.
     pub(crate) fn try_reserve_memory(
         &self,
+        caller: &Caller,
         permit: MemoryPermit,
         bytes: usize,
     ) -> Result<Option<MemoryPermit>, Status> {
@@ -288,13 +291,13 @@ impl LocalMember {
             return Ok(Some(permit));
         }
         drop(permit);
-        let acquired = self.response_memory.try_acquire(bytes);
+        let acquired = self.response_memory.try_acquire(&caller.memory_owner(), bytes);
         acquired.map_err(status::from_memory_error)
     }
 
     /// Waits for memory for a response of size `bytes`.
-    pub(crate) async fn reserve_memory(&self, bytes: usize) -> Result<MemoryPermit, Status> {
-        let acquired = self.response_memory.acquire(bytes as u64).await;
+    pub(crate) async fn reserve_memory(&self, owner: &Owner, bytes: usize) -> Result<MemoryPermit, Status> {
+        let acquired = self.response_memory.acquire(owner, bytes as u64).await;
         acquired.map_err(status::from_memory_error)
     }
 
@@ -496,7 +499,12 @@ impl LocalMember {
     ) -> impl Future<Output = Result<(CommandResult, Revision), Status>> {
         let request = request.into();
         async move {
-            let applied = self.requests.submit(caller.identity(), request).await?;
+            let repetition = caller.can_be_outdated().then(|| request.clone());
+            let mut applied = self.requests.submit(caller.identity(), request).await?;
+            if let (Err(RequestError::AuthOldRevision), Some(request)) = (&applied.result, repetition) {
+                let confirmed = caller.confirmed_by(&self.views.load())?;
+                applied = self.requests.submit(confirmed.identity(), request).await?;
+            }
             let result = applied.result.map_err(|error| caller.refusal(error))?;
             Ok((result, applied.revision))
         }

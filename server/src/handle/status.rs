@@ -133,6 +133,8 @@ pub(crate) fn from_request_error(error: RequestError) -> Status {
         RequestError::UserEmpty => (InvalidArgument, "etcdserver: user name is empty"),
         RequestError::UserNotFound => (FailedPrecondition, "etcdserver: user name not found"),
         RequestError::UserExists => (FailedPrecondition, "etcdserver: user name already exists"),
+        RequestError::NameTooLong => (InvalidArgument, "etcdserver: a name may have at most 32768 bytes"),
+        RequestError::GrantsTooLarge => (InvalidArgument, "etcdserver: the user or role would exceed 2 GB"),
         RequestError::RoleEmpty => (InvalidArgument, "etcdserver: role name is empty"),
         RequestError::RoleNotFound => (FailedPrecondition, "etcdserver: role name not found"),
         RequestError::RoleExists => (FailedPrecondition, "etcdserver: role name already exists"),

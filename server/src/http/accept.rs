@@ -31,7 +31,7 @@ use super::http2::unary::FastPath;
 use super::http2::{self, Http2Server};
 use super::listener::{Connection, Listener};
 use super::monitor::{ConnectionMonitor, MonitoredConnection, Remote};
-use super::pending_connections::PendingConnections;
+use super::pending_connections::{FIRST_BYTES_TIMEOUT, PendingConnection, PendingConnections};
 use super::protocol_detection::{SniffedStream, is_http2};
 use super::remote_address::RemoteAddress;
 use super::request_body::RequestBody;
@@ -41,14 +41,10 @@ use super::write_timeout::WriteTimeout;
 use super::{BoxError, Distrust};
 use crate::rpc::response_memory::{MemoryPermit, detect_slow_reader};
 use crate::sys::clock;
-use crate::sys::memory_budget::MemoryBudget;
 use crate::telemetry::served_users::ServedFlag;
 
 /// Maximum size of the headers of a request. The largest headers are authentication tokens.
 const HEADER_BYTES_MAX: u32 = 64 << 10;
-/// Timeout for the TLS handshake and the first bytes of a connection, and for the rest of a partial HTTP/1 request
-/// head.
-const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time that calls in flight are given to finish at shutdown. A limit is needed because streams never end on their
 /// own.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -143,7 +139,7 @@ pub(crate) async fn accept_all<H, R, B>(
         workers,
         refuses_http2,
     } = listener_config;
-    let pending = PendingConnections::new(slots.total());
+    let pending = PendingConnections::new(&slots);
     let (stop, stopped) = watch::channel(false);
     let mut tasks = JoinSet::new();
     let mut shutdown = pin!(shutdown);
@@ -185,20 +181,22 @@ pub(crate) async fn accept_all<H, R, B>(
             }
             continue;
         };
-        let context = HandshakeContext {
+        let mut context = HandshakeContext {
             from,
-            pending: pending.clone(),
+            pending: pending.register(),
             encryption: encryption.clone(),
             stop: stopped.clone(),
             workers: workers.clone(),
-            request_memory: slots.request_memory(),
             refuses_http2,
             monitor: Arc::default(),
             provider: provider.clone(),
         };
-        let served = serve_socket(stream, context, limits, handle.clone(), unary.clone());
+        let (handle, unary) = (handle.clone(), unary.clone());
         tasks.spawn(async move {
-            served.await;
+            if context.admit(&stream).await {
+                // The future is large, so a connection that still waits does not have it.
+                Box::pin(serve_socket(stream, context, limits, handle, unary)).await;
+            }
             drop(slot);
         });
     }
@@ -226,9 +224,8 @@ async fn close_gracefully(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
 
 /// The context of a connection during its handshake.
 struct HandshakeContext {
-    request_memory: MemoryBudget,
     from: Option<SocketAddr>,
-    pending: PendingConnections,
+    pending: PendingConnection,
     encryption: Encryption,
     stop: watch::Receiver<bool>,
     workers: Option<ConnectionWorkers>,
@@ -238,13 +235,25 @@ struct HandshakeContext {
 }
 
 impl HandshakeContext {
+    /// Waits until the handshake may begin. Returns false if the connection must be closed instead.
+    async fn admit(&mut self, stream: &Connection) -> bool {
+        let started = clock::monotonic();
+        let is_admitted = tokio::select! {
+            is_admitted = self.pending.admit(stream, self.from) => is_admitted,
+            () = stopped(&mut self.stop) => false,
+        };
+        if !is_admitted && matches!(self.encryption, Encryption::Required(_)) {
+            self.count_failure(started);
+        }
+        is_admitted
+    }
+
     /// Waits for a handshake. Returns `None` if the handshake times out, if the connection is evicted to make room for
     /// newer connections, or if the listener stops.
     async fn finish<T>(&mut self, handshake: impl Future<Output = T>) -> Option<T> {
-        let pending = self.pending.register();
         tokio::select! {
             finished = timeout(FIRST_BYTES_TIMEOUT, handshake) => finished.ok(),
-            () = pending.evicted() => None,
+            () = self.pending.evicted() => None,
             () = stopped(&mut self.stop) => None,
         }
     }
@@ -278,7 +287,6 @@ impl HandshakeContext {
             self.monitor.identify(Remote::Client(user));
         }
         ConnectionContext {
-            request_memory: self.request_memory,
             stop: self.stop,
             client: http2::ClientInfo {
                 remote: self.from,
@@ -293,7 +301,6 @@ impl HandshakeContext {
 
 /// The context of a connection after its handshake.
 struct ConnectionContext {
-    request_memory: MemoryBudget,
     stop: watch::Receiver<bool>,
     client: http2::ClientInfo,
     /// The runtime for gRPC calls that have their own task.
@@ -437,7 +444,6 @@ async fn serve_connection<S, H, R, B>(
     B::Error: Into<BoxError>,
 {
     let ConnectionContext {
-        request_memory,
         mut stop,
         client,
         runtime,
@@ -448,11 +454,11 @@ async fn serve_connection<S, H, R, B>(
     let throttle = CancelThrottle::default();
     let from = client.remote.map(RemoteAddress);
     let monitor = client.monitor.clone();
+    let (remote, user) = (client.remote, client.certificate.clone());
     let respond = move |mut request: Request<RequestBody>| {
         if let Some(from) = from {
             request.extensions_mut().insert(from);
         }
-        request.extensions_mut().insert(request_memory.clone());
         request.extensions_mut().insert(monitor.clone());
         // Box the future: it is kilobytes large, and every wrapping future would hold and move a copy.
         let (response, connection) = (Box::pin(handle(request)), connection.clone());
@@ -527,8 +533,11 @@ async fn serve_connection<S, H, R, B>(
             }
         }
         () = detect_slow_reader(&disconnect, &sent) => {
-            tracing::warn!("closed a connection: the client reads a large response too slowly \
-                            while others wait");
+            tracing::warn!(
+                "remote-addr" = remote.map(|remote| remote.to_string()),
+                user = user.map(|certificate| certificate.common_name),
+                "closed a connection: the client reads a large response too slowly while others wait"
+            );
         }
     }
 }

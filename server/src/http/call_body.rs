@@ -24,11 +24,13 @@ use super::{BoxBody, BoxError};
 use crate::rpc::methods::{self, RpcMethod, StreamingMode};
 use crate::rpc::response_memory::MemoryPermit;
 use crate::sys::clock;
-use crate::sys::memory_budget::{MemoryBudget, Reservation};
+use crate::sys::memory_budget::BufferMemory;
 use crate::telemetry::trace::{self, Trace};
 
 /// The gRPC code for a call without a status.
 const UNKNOWN: u32 = 2;
+/// The memory of a call with its task, without its message.
+const CALL_BYTES: usize = 8 << 10;
 
 /// The body of a gRPC request.
 #[derive(Debug)]
@@ -38,8 +40,8 @@ pub(crate) struct CallBody {
     call: Option<&'static RpcMethod>,
     /// When the current message must be complete.
     deadline: Option<Pin<Box<Sleep>>>,
-    /// The size of the current message; `None` for the gateway, which counts its JSON.
-    memory: Option<Reservation>,
+    /// Counts the current message while the call waits for its rest; `None` for the gateway, which counts its JSON.
+    memory: Option<BufferMemory>,
 }
 
 /// The source of a request.
@@ -95,10 +97,11 @@ pub(super) fn start(
         counts.map(|counts| counts.messages_sent.clone()),
         usize::MAX,
     );
-    let memory = request.extensions().get().map(MemoryBudget::reservation);
     if let Some(remote) = remote {
         request.extensions_mut().insert(RemoteAddress(remote));
     }
+    let is_from_client = matches!(request.body(), BodySource::Client(_));
+    let memory = is_from_client.then(|| provider.request_memory(request.headers(), request.extensions()));
     let trace = Arc::new(Trace::for_client(clock::monotonic(), remote));
     let completion = CompletionGuard::new(call, counts.cloned(), remote, provider, &limits, trace)
         .monitored_by(request.extensions().get());
@@ -166,11 +169,17 @@ impl CallBody {
         !self.is_stream() && self.counter.started_messages > 0 && self.counter.is_between_messages()
     }
 
-    /// Fails if the rest of a message or request is overdue.
-    fn poll_deadline(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    /// Fails if the rest of a message or request is overdue, or if there is no memory to wait for it.
+    fn poll_rest(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         if self.is_stream() && self.counter.is_between_messages() {
             self.deadline = None;
             return Poll::Pending;
+        }
+        // The decoder allocates the announced size at once.
+        if let Some(memory) = &mut self.memory
+            && let Err(status) = memory.resize(CALL_BYTES + self.counter.announced)
+        {
+            return Poll::Ready(Some(Err(status.into())));
         }
         let sleep = || Box::pin(tokio::time::sleep(MESSAGE_TIMEOUT));
         let deadline = self.deadline.get_or_insert_with(sleep);
@@ -194,7 +203,7 @@ impl Body for CallBody {
             BodySource::Gateway(body) => Pin::new(body).poll_frame(context),
         };
         let Poll::Ready(frame) = frame else {
-            return this.poll_deadline(context);
+            return this.poll_rest(context);
         };
         if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
@@ -204,15 +213,10 @@ impl Body for CallBody {
             if this.is_stream() && this.counter.started_messages > before {
                 this.deadline = None;
             }
-            // The decoder allocates the announced size at once.
             if let Some(memory) = &mut this.memory
-                && this.counter.too_large.is_none()
-                && (this.counter.started_messages > before || this.counter.remaining == 0)
+                && this.counter.is_between_messages()
             {
                 memory.clear();
-                if let Err(status) = memory.grow(this.counter.remaining + data.len()) {
-                    return Poll::Ready(Some(Err(status.into())));
-                }
             }
             if let Some(bytes) = this.counter.too_large {
                 let limit = this.counter.limit;

@@ -19,8 +19,6 @@ const SHARE_DIVISOR: u64 = 16;
 const PEER_CONNECTIONS_MIN: u64 = 128;
 /// Minimum slots for metrics: enough for a supervisor, a load balancer and some scrapers.
 const METRICS_CONNECTIONS_MIN: u64 = 16;
-/// Requests that have not arrived completely may take this much memory per connection.
-const CONNECTION_REQUEST_BYTES_MAX: usize = 256 << 20;
 
 /// The file descriptor limit is too low to accept any client.
 #[derive(Debug, thiserror::Error)]
@@ -70,22 +68,16 @@ impl ConnectionBudget {
 pub(crate) struct ConnectionSlots {
     free: Arc<Semaphore>,
     total: usize,
-    request_memory: MemoryBudget,
+    pub(super) handshake_memory: MemoryBudget,
 }
 
 impl ConnectionSlots {
     pub(crate) fn new(slots: usize) -> ConnectionSlots {
         ConnectionSlots {
-            request_memory: MemoryBudget::new("unfinished requests", memory::unfinished_request_bytes()),
+            handshake_memory: MemoryBudget::new("handshakes", memory::handshake_bytes(), 0),
             free: Arc::new(Semaphore::new(slots)),
             total: slots,
         }
-    }
-
-    /// The memory for the unfinished requests of a new connection.
-    pub(super) fn request_memory(&self) -> MemoryBudget {
-        self.request_memory
-            .part("unfinished requests on this connection", CONNECTION_REQUEST_BYTES_MAX)
     }
 
     /// The total number of slots, free or taken.

@@ -9,9 +9,10 @@ use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, ALLOW, CONTENT_TYPE,
     LOCATION, SERVER, X_CONTENT_TYPE_OPTIONS,
 };
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
+use http::{Extensions, HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
 
 use crate::config::ETCD_VERSION;
+use crate::sys::memory_budget::BufferMemory;
 use crate::telemetry::metrics::{HealthEndpoint, Metrics};
 
 /// The future result of a health check; the error is the reason for the failure.
@@ -65,6 +66,9 @@ pub(crate) trait StatusProvider: Send + Sync + 'static {
     fn has_leader(&self) -> bool;
 
     fn call_limits(&self) -> CallLimits;
+
+    /// The memory for a client's request while it has not arrived completely.
+    fn request_memory(&self, headers: &HeaderMap, extensions: &Extensions) -> BufferMemory;
 
     /// Whether authentication is enabled.
     fn is_auth_enabled(&self) -> bool;

@@ -17,8 +17,10 @@ pub(super) struct MessageCounter {
     prefix_len: usize,
     /// Messages whose prefix is complete.
     pub(super) started_messages: u64,
+    /// The size of the last of them.
+    pub(super) announced: usize,
     /// Bytes of the current message that have not arrived yet.
-    pub(super) remaining: usize,
+    remaining: usize,
     /// Maximum size of a message in bytes.
     pub(super) limit: usize,
     /// The size of a message that exceeds the limit.
@@ -33,6 +35,7 @@ impl MessageCounter {
             prefix: [0; PREFIX_BYTES],
             prefix_len: 0,
             started_messages: 0,
+            announced: 0,
             remaining: 0,
             limit,
             too_large: None,
@@ -57,7 +60,8 @@ impl MessageCounter {
             self.prefix_len += 1;
             if self.prefix_len == PREFIX_BYTES {
                 let [_, length @ ..] = self.prefix;
-                self.remaining = u32::from_be_bytes(length) as usize;
+                self.announced = u32::from_be_bytes(length) as usize;
+                self.remaining = self.announced;
                 if self.remaining > self.limit {
                     self.too_large = Some(self.remaining);
                 }

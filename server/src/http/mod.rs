@@ -51,7 +51,7 @@ pub(crate) use http2::unary::{CallHead, FastPathService, UnaryHandler, UnaryRepl
 pub(crate) use listener::{Connection, Listener, dial, reregister, set_nodelay_and_keepalive};
 pub(crate) use message_framing::PREFIX_BYTES;
 pub(crate) use monitor::{ConnectionMonitor, Remote};
-pub(crate) use remote_address::remote_address;
+pub(crate) use remote_address::{RemoteAddress, remote_address};
 pub(crate) use request_body::RequestBody;
 pub(crate) use serve::{HttpPolicy, Protocols, serve, serve_metrics};
 pub(crate) use tls::{Tls, load_trusted_cas, self_signed};

@@ -6,7 +6,7 @@ use http::Extensions;
 
 /// The remote address of the connection of a request.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct RemoteAddress(pub(super) SocketAddr);
+pub(crate) struct RemoteAddress(pub(crate) SocketAddr);
 
 /// The remote address of a request.
 pub(crate) fn remote_address(extensions: &Extensions) -> Option<SocketAddr> {

@@ -26,6 +26,7 @@ use tokio_stream::Stream;
 
 use super::endpoints::ListenerKind;
 use super::*;
+use crate::sys::memory_budget::{BufferMemory, MemoryBudget, Owner};
 use crate::telemetry::metrics::Metrics;
 
 /// Timeout for each step of a test. Steps normally take much less time.
@@ -54,6 +55,10 @@ fn fail_if(fault: &AtomicBool, error: &str) -> Result<(), String> {
 impl StatusProvider for FakeMember {
     fn metrics(&self) -> &Metrics {
         &self.metrics
+    }
+
+    fn request_memory(&self, _: &http::HeaderMap, _: &http::Extensions) -> BufferMemory {
+        BufferMemory::new(MemoryBudget::new("requests", 64 << 20, 0), Owner::Address(None))
     }
 
     fn refresh_metrics(&self) {

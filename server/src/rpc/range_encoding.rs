@@ -198,7 +198,7 @@ mod tests {
             assert_eq!(message.len(), length);
             assert_eq!(RangeResponse::decode(&message[..]).expect("valid"), expected);
 
-            let (view, mut buffer) = (store.view(), Vec::new());
+            let (view, mut buffer) = (store.view(), bytes::BytesMut::new());
             let list = BorrowedRange {
                 list: view
                     .records(&query, |key| view.get(key, None).expect("readable")?.lease, &mut buffer)

@@ -1,7 +1,6 @@
 //! Limits the memory for responses that are being sent. The response to a range request may be as large as the
-//! database, and stays in memory until the client has read it, which may take a long time. Responses beyond the limit
-//! wait for memory, in order and for a limited time. While responses wait, clients that read too slowly are
-//! disconnected. Small responses have a reserve with a queue of its own.
+//! database, and stays in memory until the client has read it, which may take a long time. A response beyond its user's
+//! share waits for a limited time. Meanwhile slow readers are disconnected, unless their user holds less than the waiting one.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -11,125 +10,66 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Notify;
 use tokio::time;
 
 use crate::sys::clock;
+use crate::sys::memory_budget::{MemoryBudget, Owner, Reservation};
 
-/// Responses below this size are not counted, because the limit on concurrent calls already bounds their memory.
+/// Responses below this size get no permit. Their connection counts them if they are not read.
 const COUNTED_FROM_BYTES: u64 = 16 << 10;
 /// The size of the largest response that never waits for memory.
 pub(crate) const UNCOUNTED_BYTES_MAX: u64 = COUNTED_FROM_BYTES - 1;
 /// A response whose size the server chooses uses at most the free memory divided by this.
 const SPARE_DIVISOR: u64 = 4;
-/// The reserve for small responses is the limit divided by this.
-const RESERVE_DIVISOR: u32 = 8;
-/// A small response takes at most half of the reserve, and at most this much. That covers any single value.
-const SMALL_BYTES_MAX: u64 = 2 << 20;
-const UNIT_BYTES: u64 = 1 << 10;
+/// A small response takes at most this much, which covers any single value, and at most the limit divided by this.
+const SMALL_BYTES_MAX: usize = 2 << 20;
+const SMALL_DIVISOR: usize = 16;
+/// A response counts with at most the limit divided by this. So any response can be sent, but only one that large at a time.
+const LARGEST_DIVISOR: usize = 2;
 /// The largest message that clients in Go accept, and that etcd sends.
 const RESPONSE_BYTES_MAX: u64 = i32::MAX as u64;
 
-/// While other responses wait for memory, a client has this long to read its response, plus a second for every
-/// [`BYTES_PER_SECOND_MIN`] bytes.
+/// While other responses wait for memory, a client has this long to read its response. After that it must read
+/// [`BYTES_PER_SECOND_MIN`].
 const READ_GRACE_PERIOD: Duration = Duration::from_secs(10);
 const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// Interval between checks for slow clients while a response waits for memory.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the throughput of a connection with an overdue response is measured.
 const RATE_INTERVAL: Duration = Duration::from_secs(2);
-/// The longest time that a response waits for memory. In this time, a stalled client that holds 12 MiB of responses is
-/// disconnected.
+/// The longest time that a response waits for memory. A stalled client is disconnected in half of this time.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// If no waiting response has obtained memory for this long, further responses are refused at once.
-const STALL_MAX: Duration = Duration::from_secs(5);
 
 /// The memory for all responses.
 #[derive(Debug)]
 pub(crate) struct ResponseMemory {
-    shared: Pool,
-    reserve: Pool,
+    budget: MemoryBudget,
     in_flight: Arc<InFlightResponses>,
-}
-
-/// A part of the memory. Its first waiter collects all that becomes free.
-#[derive(Debug)]
-struct Pool {
-    free: Arc<Semaphore>,
-    units: u32,
-    waiters: Mutex<Waiters>,
-}
-
-impl Pool {
-    fn new(units: u32) -> Pool {
-        Pool {
-            free: Arc::new(Semaphore::new(units as usize)),
-            units,
-            waiters: Mutex::default(),
-        }
-    }
-
-    fn try_take(&self, units: u32) -> Option<OwnedSemaphorePermit> {
-        self.free.clone().try_acquire_many_owned(units).ok()
-    }
-
-    /// Adds a waiter, unless the queue is stalled.
-    fn enqueue(&self) -> Option<Waiter<'_>> {
-        let mut waiters = self.waiters();
-        let since = waiters.last_progress.get_or_insert_with(time::Instant::now);
-        if since.elapsed() >= STALL_MAX {
-            return None;
-        }
-        waiters.count += 1;
-        Some(Waiter(self))
-    }
-
-    fn waiters(&self) -> MutexGuard<'_, Waiters> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// The responses that wait for memory.
-#[derive(Debug, Default)]
-struct Waiters {
-    count: usize,
-    /// When the first waiter arrived, or when a waiter last obtained memory. `None` while there are no waiters.
-    last_progress: Option<time::Instant>,
-}
-
-/// A guard that is counted in [`Waiters`] until the guard is dropped.
-struct Waiter<'a>(&'a Pool);
-
-impl Drop for Waiter<'_> {
-    fn drop(&mut self) {
-        let mut waiters = self.0.waiters();
-        waiters.count -= 1;
-        if waiters.count == 0 {
-            waiters.last_progress = None;
-        }
-    }
 }
 
 /// Memory reserved for one response. It is released when all clones of the permit and all of the response's bytes are
 /// dropped.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct MemoryPermit(Option<Arc<Reservation>>);
+pub(crate) struct MemoryPermit(Option<Arc<ResponseReservation>>);
 
 #[derive(Debug)]
-struct Reservation {
-    permit: OwnedSemaphorePermit,
+struct ResponseReservation {
+    memory: Reservation,
     in_flight: Arc<InFlightResponses>,
 }
 
-/// The responses that hold memory while being sent, keyed by the address of their [`Reservation`].
+/// The responses that hold memory while being sent, keyed by the address of their [`ResponseReservation`].
 #[derive(Debug, Default)]
 struct InFlightResponses(Mutex<BTreeMap<usize, InFlightResponse>>);
 
 #[derive(Debug)]
 struct InFlightResponse {
     since: Instant,
-    bytes: u64,
+    bytes: usize,
+    owner: Owner,
     connection: Arc<Notify>,
+    is_logged: bool,
 }
 
 impl InFlightResponses {
@@ -137,19 +77,9 @@ impl InFlightResponses {
         // A panic cannot leave the map partly changed, so a poisoned lock can be used.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-
-    /// Notifies the connections of clients that should have read their response by now.
-    fn notify_overdue(&self, now: Instant) {
-        for response in self.lock().values() {
-            let more = Duration::from_secs(response.bytes / BYTES_PER_SECOND_MIN);
-            if now.saturating_duration_since(response.since) > READ_GRACE_PERIOD + more {
-                response.connection.notify_one();
-            }
-        }
-    }
 }
 
-impl Drop for Reservation {
+impl Drop for ResponseReservation {
     fn drop(&mut self) {
         self.in_flight.lock().remove(&std::ptr::from_ref(self).addr());
     }
@@ -172,11 +102,9 @@ pub(crate) enum ResponseMemoryError {
 impl ResponseMemory {
     /// Creates a limit of `bytes` for all responses together.
     pub(crate) fn new(bytes: u64) -> ResponseMemory {
-        let units = u32::try_from(bytes / UNIT_BYTES).unwrap_or(u32::MAX).max(1);
-        let reserved = units / RESERVE_DIVISOR;
+        let limit = usize::try_from(bytes).unwrap_or(usize::MAX).max(LARGEST_DIVISOR);
         ResponseMemory {
-            shared: Pool::new(units - reserved),
-            reserve: Pool::new(reserved),
+            budget: MemoryBudget::new("unread responses", limit, SMALL_BYTES_MAX.min(limit / SMALL_DIVISOR)),
             in_flight: Arc::default(),
         }
     }
@@ -184,49 +112,46 @@ impl ResponseMemory {
     /// The size to aim for when the server can choose the size of a response. It depends on how much memory is free
     /// now.
     pub(crate) fn spare_bytes(&self) -> u64 {
-        let free = self.shared.free.available_permits() as u64 * UNIT_BYTES;
-        (free / SPARE_DIVISOR).max(UNCOUNTED_BYTES_MAX)
+        (self.budget.free() as u64 / SPARE_DIVISOR).max(UNCOUNTED_BYTES_MAX)
     }
 
     /// Memory for a response of this size, if it is available now.
     ///
     /// # Errors
     /// If the response is too large for any client.
-    pub(crate) fn try_acquire(&self, bytes: u64) -> Result<Option<MemoryPermit>, ResponseMemoryError> {
-        let Some(units) = self.units(bytes)? else {
+    pub(crate) fn try_acquire(&self, owner: &Owner, bytes: u64) -> Result<Option<MemoryPermit>, ResponseMemoryError> {
+        let Some(counted) = self.counted_bytes(bytes)? else {
             return Ok(Some(MemoryPermit::default()));
         };
-        let taken = self
-            .shared
-            .try_take(units)
-            .or_else(|| self.pool_for(units).try_take(units));
-        Ok(taken.map(|permit| self.wrap_permit(permit)))
+        Ok(self
+            .budget
+            .try_reserve(owner, counted)
+            .map(|memory| self.permit(memory)))
     }
 
-    /// Waits for memory for a response of this size. A response that exceeds the whole limit is sent alone.
+    /// Memory for a response that exists already, and cannot wait. It counts however small it is.
+    pub(crate) fn acquire_for_unread(&self, owner: &Owner, bytes: usize) -> Option<MemoryPermit> {
+        let memory = self.budget.reserve_or_refuse(owner, self.capped(bytes));
+        memory.ok().map(|memory| self.permit(memory))
+    }
+
+    /// Waits for memory for a response of this size.
     ///
     /// # Errors
-    /// If the response is too large for any client; after [`WAIT_MAX`]; or immediately, if the queue has made no
-    /// progress for [`STALL_MAX`].
-    pub(crate) async fn acquire(&self, bytes: u64) -> Result<MemoryPermit, ResponseMemoryError> {
-        if let Some(permit) = self.try_acquire(bytes)? {
-            return Ok(permit);
-        }
-        let units = self.units(bytes)?.expect("a small response never waits");
-        let limit = u64::from(self.shared.units + self.reserve.units) * UNIT_BYTES;
-        let refusal = ResponseMemoryError::Exhausted { bytes, limit };
-        let pool = self.pool_for(units);
-        let is_small = std::ptr::eq(pool, &self.reserve);
-        let _waiter = pool.enqueue().ok_or(refusal)?;
-        let permit = tokio::select! {
-            biased;
-            permit = self.shared.free.clone().acquire_many_owned(units) => permit,
-            permit = self.reserve.free.clone().acquire_many_owned(units), if is_small => permit,
-            () = time::sleep(WAIT_MAX) => return Err(refusal),
-            never = self.evict_slow_clients() => match never {},
+    /// If the response is too large for any client, or after [`WAIT_MAX`].
+    pub(crate) async fn acquire(&self, owner: &Owner, bytes: u64) -> Result<MemoryPermit, ResponseMemoryError> {
+        let Some(counted) = self.counted_bytes(bytes)? else {
+            return Ok(MemoryPermit::default());
         };
-        pool.waiters().last_progress = Some(time::Instant::now());
-        Ok(self.wrap_permit(permit.expect("the semaphore is never closed")))
+        tokio::select! {
+            biased;
+            memory = self.budget.reserve(owner, counted) => Ok(self.permit(memory)),
+            () = time::sleep(WAIT_MAX) => {
+                self.budget.log_refusal(owner, counted);
+                Err(ResponseMemoryError::Exhausted { bytes, limit: self.budget.limit() as u64 })
+            }
+            never = self.evict_slow_clients(owner, counted) => match never {},
+        }
     }
 
     /// Like [`ResponseMemory::acquire`], but without a timeout. After each rejection the response rejoins the back of
@@ -234,44 +159,60 @@ impl ResponseMemory {
     ///
     /// # Errors
     /// If the response is too large for any client.
-    pub(crate) async fn acquire_with_retry(&self, bytes: u64) -> Result<MemoryPermit, ResponseMemoryError> {
+    pub(crate) async fn acquire_with_retry(
+        &self,
+        owner: &Owner,
+        bytes: u64,
+    ) -> Result<MemoryPermit, ResponseMemoryError> {
         loop {
-            match self.acquire(bytes).await {
+            match self.acquire(owner, bytes).await {
                 Err(ResponseMemoryError::Exhausted { .. }) => time::sleep(CHECK_INTERVAL).await,
                 taken => return taken,
             }
         }
     }
 
-    /// The pool in whose queue a response waits.
-    fn pool_for(&self, units: u32) -> &Pool {
-        let is_small = units <= self.reserve.units / 2 && u64::from(units) * UNIT_BYTES <= SMALL_BYTES_MAX;
-        if is_small { &self.reserve } else { &self.shared }
-    }
-
-    fn wrap_permit(&self, permit: OwnedSemaphorePermit) -> MemoryPermit {
+    fn permit(&self, memory: Reservation) -> MemoryPermit {
         let in_flight = self.in_flight.clone();
-        MemoryPermit(Some(Arc::new(Reservation { permit, in_flight })))
+        MemoryPermit(Some(Arc::new(ResponseReservation { memory, in_flight })))
     }
 
-    /// Periodically notifies the connections that have overdue responses. This future runs while a response waits for
-    /// memory.
-    async fn evict_slow_clients(&self) -> Infallible {
+    /// Runs while a response of this size waits for memory.
+    async fn evict_slow_clients(&self, waiting: &Owner, bytes: usize) -> Infallible {
         loop {
             time::sleep(CHECK_INTERVAL).await;
-            self.in_flight.notify_overdue(clock::monotonic());
+            self.notify_overdue(waiting, self.budget.held(waiting, bytes), clock::monotonic());
         }
     }
 
-    fn units(&self, bytes: u64) -> Result<Option<u32>, ResponseMemoryError> {
+    /// Notifies the connections of clients that should have read their response by now. The waiting user holds `held`, and
+    /// ends no connection of a user that holds less.
+    fn notify_overdue(&self, waiting: &Owner, held: usize, now: Instant) {
+        for response in self.in_flight.lock().values_mut() {
+            let is_overdue = now.saturating_duration_since(response.since) > READ_GRACE_PERIOD;
+            if is_overdue && (response.owner == *waiting || self.budget.held(&response.owner, response.bytes) >= held) {
+                if !std::mem::replace(&mut response.is_logged, true) {
+                    tracing::warn!(
+                        client = %response.owner,
+                        "response-bytes" = response.bytes,
+                        "a client has not read its response, while others wait for the memory"
+                    );
+                }
+                response.connection.notify_one();
+            }
+        }
+    }
+
+    fn counted_bytes(&self, bytes: u64) -> Result<Option<usize>, ResponseMemoryError> {
         match bytes {
             0..COUNTED_FROM_BYTES => Ok(None),
-            COUNTED_FROM_BYTES..=RESPONSE_BYTES_MAX => {
-                let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).expect("at most 31 bits");
-                Ok(Some(units.min(self.shared.units)))
-            }
+            COUNTED_FROM_BYTES..=RESPONSE_BYTES_MAX => Ok(Some(self.capped(bytes as usize))),
             _ => Err(ResponseMemoryError::TooLarge { bytes }),
         }
+    }
+
+    fn capped(&self, bytes: usize) -> usize {
+        bytes.min(self.budget.limit() / LARGEST_DIVISOR)
     }
 }
 
@@ -279,7 +220,7 @@ impl ResponseMemory {
 struct ReservedBytes {
     bytes: Bytes,
     #[expect(dead_code, reason = "released when this is dropped")]
-    reservation: Arc<Reservation>,
+    reservation: Arc<ResponseReservation>,
 }
 
 impl AsRef<[u8]> for ReservedBytes {
@@ -309,8 +250,10 @@ impl MemoryPermit {
         if let Some(taken) = &self.0 {
             let response = InFlightResponse {
                 since: clock::monotonic(),
-                bytes: taken.permit.num_permits() as u64 * UNIT_BYTES,
+                bytes: taken.memory.bytes(),
+                owner: taken.memory.owner().clone(),
                 connection: connection.clone(),
+                is_logged: false,
             };
             let address = Arc::as_ptr(taken).addr();
             taken.in_flight.lock().insert(address, response);
@@ -319,12 +262,10 @@ impl MemoryPermit {
 
     /// Whether this permit is large enough for a response that has since grown to `bytes`.
     pub(crate) fn covers(&self, bytes: u64, memory: &ResponseMemory) -> bool {
-        let own = self.0.as_ref().map_or(0, |it| it.permit.num_permits());
-        match memory.units(bytes) {
-            Ok(None) => true,
-            Ok(Some(units)) => own >= units as usize,
-            Err(_) => false,
-        }
+        let own = self.0.as_ref().map_or(0, |it| it.memory.bytes());
+        memory
+            .counted_bytes(bytes)
+            .is_ok_and(|counted| own >= counted.unwrap_or(0))
     }
 }
 
@@ -352,87 +293,88 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
+    fn user(name: &str) -> Owner {
+        Owner::User(name.to_owned())
+    }
+
     #[tokio::test]
     async fn permits_reserve_and_release_memory() {
-        let memory = ResponseMemory::new(4 * MIB);
-        let first = memory.acquire(2 * MIB).await.expect("free");
-        assert!(memory.try_acquire(2 * MIB).expect("valid").is_none());
-        let small = memory.try_acquire(COUNTED_FROM_BYTES - 1).expect("small");
-        assert!(small.is_some_and(|small| small.0.is_none()));
-        let second = memory.try_acquire(MIB).expect("free").expect("the rest");
+        let (memory, owner) = (ResponseMemory::new(6 * MIB), user("a"));
+        let is_free = |bytes| memory.try_acquire(&owner, bytes).expect("valid").is_some();
+        let first = memory.acquire(&owner, 3 * MIB).await.expect("free");
+        assert!(!is_free(2 * MIB));
+        let small = memory.try_acquire(&owner, COUNTED_FROM_BYTES - 1).expect("small");
+        assert!(small.is_some_and(|small| !small.is_reserved()));
+        let second = memory.acquire(&owner, MIB).await.expect("the rest");
         assert!(second.covers(MIB, &memory) && !second.covers(2 * MIB, &memory));
         drop((first.clone(), second));
-        assert!(memory.try_acquire(2 * MIB).expect("valid").is_none());
+        assert!(!is_free(2 * MIB));
+
         let bytes = first.attach_to(Bytes::from_static(b"of it"));
         drop(first);
         let part = bytes.slice(..2);
         drop(bytes);
         assert_eq!(part, "of");
-        assert!(memory.try_acquire(2 * MIB).expect("valid").is_none());
+        assert!(!is_free(2 * MIB));
         drop(part);
-        let all = memory.try_acquire(100 * MIB).expect("alone").expect("all of it");
-        assert!(all.covers(100 * MIB, &memory));
-        assert!(memory.try_acquire(MIB).expect("valid").is_none());
-        let refused = memory.acquire(1 << 31).await.expect_err("too large");
+
+        let huge = memory.acquire(&owner, 100 * MIB).await.expect("the only one");
+        assert!(huge.covers(100 * MIB, &memory));
+        assert!(memory.try_acquire(&user("b"), 100 * MIB).expect("valid").is_none());
+        assert!(memory.try_acquire(&user("b"), MIB).expect("valid").is_some());
+        let refused = memory.acquire(&owner, 1 << 31).await.expect_err("too large");
         let text = "grpc: trying to send message larger than max (2147483648 vs. 2147483647)";
         assert_eq!(refused.to_string(), text);
     }
 
     #[tokio::test]
-    async fn connection_is_notified_only_when_its_response_is_unread_past_its_deadline() {
-        let memory = ResponseMemory::new(30 * MIB);
-        let (small, large) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-        let first = memory.acquire(MIB).await.expect("free");
-        first.mark_sending(&small);
-        let second = memory.acquire(20 * MIB).await.expect("free");
-        second.mark_sending(&large);
-        let is_notified = async |connection: &Notify| {
-            let notified = time::timeout(Duration::ZERO, connection.notified());
-            notified.await.is_ok()
+    async fn overdue_response_is_notified_unless_its_user_holds_less_than_the_waiting_one() {
+        let memory = ResponseMemory::new(48 * MIB);
+        let (modest, greedy) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+        let first = memory.acquire(&user("modest"), 4 * MIB).await.expect("free");
+        first.mark_sending(&modest);
+        let second = memory.acquire(&user("greedy"), 20 * MIB).await.expect("free");
+        second.mark_sending(&greedy);
+        let notified = |waiting: &str, elapsed| {
+            let (waiting, now) = (user(waiting), clock::monotonic() + elapsed);
+            memory.notify_overdue(&waiting, memory.budget.held(&waiting, 20 << 20), now);
+            [&modest, &greedy].map(|connection| connection.notified().now_or_never().is_some())
         };
-        let now = clock::monotonic();
-        memory.in_flight.notify_overdue(now + READ_GRACE_PERIOD / 2);
-        assert!(!is_notified(&small).await && !is_notified(&large).await);
-        memory.in_flight.notify_overdue(now + 2 * READ_GRACE_PERIOD);
-        assert!(is_notified(&small).await && !is_notified(&large).await);
+        assert_eq!(notified("third", READ_GRACE_PERIOD / 2), [false, false]);
+        assert_eq!(notified("greedy", 2 * READ_GRACE_PERIOD), [false, true]);
+        assert_eq!(notified("third", 2 * READ_GRACE_PERIOD), [true, true]);
         drop(first);
-        memory.in_flight.notify_overdue(now + 4 * READ_GRACE_PERIOD);
-        assert!(!is_notified(&small).await && is_notified(&large).await);
+        assert_eq!(notified("third", 2 * READ_GRACE_PERIOD), [false, true]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn small_response_does_not_wait_behind_a_large_one() {
-        let memory = ResponseMemory::new(32 * MIB);
-        let _unread = memory.acquire(20 * MIB).await.expect("free");
+        let (memory, owner) = (ResponseMemory::new(32 * MIB), user("a"));
+        let _unread = memory.acquire(&owner, 20 * MIB).await.expect("free");
         let small = async {
-            time::sleep(2 * STALL_MAX).await;
-            memory.try_acquire(MIB)
+            time::sleep(CHECK_INTERVAL).await;
+            memory.try_acquire(&owner, MIB)
         };
-        let (large, small) = tokio::join!(memory.acquire(20 * MIB), small);
+        let (large, small) = tokio::join!(memory.acquire(&owner, 20 * MIB), small);
         assert!(large.is_err());
         assert!(small.expect("valid").is_some());
     }
 
     #[tokio::test(start_paused = true)]
     async fn wait_for_memory_times_out() {
-        let memory = ResponseMemory::new(MIB);
-        let held = memory.acquire(MIB).await.expect("free");
+        let (memory, owner) = (ResponseMemory::new(MIB), user("a"));
+        let held = memory.acquire(&owner, MIB).await.expect("free");
         let start = time::Instant::now();
-        let refused_after = async |delay| {
-            time::sleep(delay).await;
-            let refusal = memory.acquire(MIB).await.expect_err("no memory");
-            assert!(refusal.to_string().contains("--answer-memory-bytes"));
-            start.elapsed()
-        };
-        let refused = tokio::join!(refused_after(Duration::ZERO), refused_after(STALL_MAX));
-        assert_eq!(refused, (WAIT_MAX, STALL_MAX));
+        let refusal = memory.acquire(&owner, MIB).await.expect_err("no memory");
+        assert!(refusal.to_string().contains("--answer-memory-bytes"));
+        assert_eq!(start.elapsed(), WAIT_MAX);
+
         let release = async {
             time::sleep(3 * WAIT_MAX).await;
             drop(held);
         };
-        let (taken, ()) = tokio::join!(memory.acquire_with_retry(MIB), release);
+        let (taken, ()) = tokio::join!(memory.acquire_with_retry(&owner, MIB), release);
         assert!(taken.expect("it waits").is_reserved());
-        assert!(memory.shared.waiters().last_progress.is_none());
     }
 
     #[tokio::test(start_paused = true)]

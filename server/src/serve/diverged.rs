@@ -20,9 +20,11 @@ use super::listeners::{http_policy, open_client_sockets};
 use super::{ClientRuntimes, ServeError, Signals};
 use crate::config::Config;
 use crate::http::{
-    Alarms, CallBody, CallLimits, CheckFuture, ConnectionBudget, Protocols, StatusProvider, Versions, serve,
-    serve_metrics,
+    Alarms, CallBody, CallLimits, CheckFuture, ConnectionBudget, Protocols, StatusProvider, Versions, remote_address,
+    serve, serve_metrics,
 };
+use crate::sys::memory;
+use crate::sys::memory_budget::{BufferMemory, MemoryBudget, Owner};
 use crate::sys::service_notify::ServiceNotify;
 use crate::telemetry::metrics::Metrics;
 
@@ -44,7 +46,11 @@ pub(super) async fn report(
     let metrics = Arc::new(Metrics::with_detail(config.metrics));
     metrics.server.diverged.set(1);
 
-    let member = DivergedMember { reason, metrics };
+    let member = DivergedMember {
+        reason,
+        metrics,
+        request_memory: memory::unfinished_requests(),
+    };
     tokio::select! {
         result = listen(config, member, runtimes) => result,
         signal = signals.stop_gracefully() => {
@@ -91,6 +97,7 @@ async fn listen(config: &Config, member: DivergedMember, runtimes: &ClientRuntim
 struct DivergedMember {
     reason: String,
     metrics: Arc<Metrics>,
+    request_memory: MemoryBudget,
 }
 
 impl Service<http::Request<CallBody>> for DivergedMember {
@@ -125,6 +132,13 @@ impl StatusProvider for DivergedMember {
             message_bytes: MESSAGE_BYTES_MAX,
             slow_threshold: Duration::MAX,
         }
+    }
+
+    fn request_memory(&self, _: &http::HeaderMap, extensions: &http::Extensions) -> BufferMemory {
+        BufferMemory::new(
+            self.request_memory.clone(),
+            Owner::new(None, remote_address(extensions)),
+        )
     }
 
     /// Unknown, so the stricter rules apply.

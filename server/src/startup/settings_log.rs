@@ -17,6 +17,7 @@ pub(crate) fn log(config: &Config) {
         "available-bytes" = memory::available_bytes(),
         "response-bytes" = config.response_memory_bytes.unwrap_or_else(memory::response_bytes),
         "unfinished-request-bytes" = memory::unfinished_request_bytes(),
+        "handshake-bytes" = memory::handshake_bytes(),
         "watcher-bytes" = memory::watcher_bytes(),
         "snapshot-log-bytes" = memory::snapshot_log_bytes(),
         "memory limits"

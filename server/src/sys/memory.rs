@@ -6,6 +6,8 @@ use std::sync::LazyLock;
 
 use nix::sys::sysinfo::sysinfo;
 
+use super::memory_budget::MemoryBudget;
+
 /// The memory available to this process: that of the machine, or the lowest limit of its cgroups. It is read once, so
 /// that all limits agree with the log.
 pub(crate) fn available_bytes() -> u64 {
@@ -18,8 +20,18 @@ pub(crate) fn response_bytes() -> u64 {
     available_bytes() / 4
 }
 
-/// The limit for requests that have not arrived completely, for each kind of listener.
+/// The limit for clients' requests that have not arrived completely.
 pub(crate) fn unfinished_request_bytes() -> usize {
+    share(8)
+}
+
+/// The budget for them. A user's large requests do not cause the refusal of its ordinary ones.
+pub(crate) fn unfinished_requests() -> MemoryBudget {
+    MemoryBudget::new("unfinished requests", unfinished_request_bytes(), 128 << 10)
+}
+
+/// The limit for handshakes in progress, for each kind of listener.
+pub(crate) fn handshake_bytes() -> usize {
     share(8)
 }
 

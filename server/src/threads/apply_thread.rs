@@ -517,11 +517,7 @@ impl ApplyThread {
         let applied = self.apply_loop.applied().index;
         self.metrics.server.proposals_applied.set(applied);
         let state = AppliedState::from_machine(self.apply_loop.machine_mut());
-        let has_new_permissions = state.auth.version() != self.views.load().auth.version();
         self.views.publish(state);
-        if has_new_permissions {
-            self.watches.wake_streams();
-        }
     }
 
     /// Processes the results of `commit_thread`.

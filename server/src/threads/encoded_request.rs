@@ -17,6 +17,7 @@ const HEADER_BYTES: usize = 48;
 ///
 /// An entry is always encoded from the validated request, never copied from the client's bytes. Protobuf decoders
 /// disagree about non-canonical encodings, and a committed entry would stop every member whose decoder rejects it.
+#[derive(Clone)]
 pub(crate) struct EncodedRequest {
     data: Vec<u8>,
     /// See [`member::Proposal::is_repeatable`].

@@ -10,6 +10,7 @@ pub(crate) mod defrag_scheduler;
 pub(crate) mod durable_index;
 pub(crate) mod encoded_request;
 pub(crate) mod failure;
+pub(crate) mod grant_watch;
 pub(crate) mod inputs;
 pub(crate) mod lessor;
 pub(crate) mod log_reader;

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use crate::threads::database_progress::DatabaseProgress;
 use crate::threads::durable_index::DurableIndex;
+use crate::threads::grant_watch::{self, GrantChanges, GrantWatch};
 use crate::threads::requests::SubmitError;
 
 /// Everything that readers see at one moment.
@@ -74,8 +75,7 @@ pub(crate) struct Views {
     latest: ArcSwap<AppliedState>,
     /// Notifies callers that wait for an entry to be applied.
     progress: watch::Sender<ApplyProgress>,
-    /// Notifies streams of changed users.
-    auth: watch::Sender<Arc<Auth>>,
+    grant_changes: Arc<GrantChanges>,
     /// Set while the disk keeps this member from following the log.
     is_refusing: AtomicBool,
 }
@@ -96,7 +96,7 @@ impl Views {
         };
         Views {
             progress: watch::Sender::new(progress),
-            auth: watch::Sender::new(state.auth.clone()),
+            grant_changes: Arc::new(GrantChanges::new(state.auth.clone())),
             latest: ArcSwap::from_pointee(state),
             is_refusing: AtomicBool::new(false),
         }
@@ -112,8 +112,9 @@ impl Views {
         self.latest.load_full()
     }
 
-    pub(crate) fn watch_auth(&self) -> watch::Receiver<Arc<Auth>> {
-        self.auth.subscribe()
+    /// Follows the grants of a user; `None` is an anonymous caller.
+    pub(crate) fn watch_grants(&self, user: Option<String>) -> GrantWatch {
+        self.grant_changes.watch(user)
     }
 
     /// Waits for a state in which the entry at `index` is applied. Fails if no such state will be published soon.
@@ -151,10 +152,12 @@ impl Views {
 
     pub(crate) fn publish(&self, state: AppliedState) {
         let applied = state.applied.index;
-        if state.auth.revision() != self.load().auth.revision() {
-            self.auth.send_replace(state.auth.clone());
+        if grant_watch::version(&state.auth) == grant_watch::version(&self.load().auth) {
+            self.latest.store(Arc::new(state));
+        } else {
+            let auth = state.auth.clone();
+            self.grant_changes.announce(&auth, || self.latest.store(Arc::new(state)));
         }
-        self.latest.store(Arc::new(state));
         self.progress
             .send_if_modified(|before| replace(&mut before.applied, applied) != applied);
     }

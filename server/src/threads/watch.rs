@@ -97,11 +97,6 @@ impl WatchHub {
         self.watchers.skip_to(from, revision);
     }
 
-    /// Lets idle streams notice a change of permissions.
-    pub(crate) fn wake_streams(&self) {
-        self.watchers.wake_streams();
-    }
-
     /// The body of the `watch` thread: runs until [`WatchHub::stop`].
     pub(crate) fn run(&self) {
         self.thread.get_or_init(thread::current);

@@ -17,6 +17,8 @@ use crate::revision::{ChangePosition, Revision, SUB_MAX};
 /// Maximum number of changes in a segment of a key's history. A segment that readers hold is copied before the key's
 /// next change (copy-on-write); 64 changes take 1 KiB.
 const SEGMENT_LENGTH: usize = 64;
+/// The version of an older value is counted through at most this many segments. Beyond them, reading its record is faster.
+const COUNTED_SEGMENTS_MAX: usize = 16;
 
 /// One change of a key, packed into 16 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,9 +75,21 @@ pub(crate) struct KeyHistory {
 struct HistorySegment {
     changes: Vec<KeyChange>,
     before: Option<Arc<HistorySegment>>,
+    /// As in a Fenwick tree, the n-th segment links to the one whose number is n without its lowest set bit. A search
+    /// then visits O(log² n) segments.
+    skip: Option<Arc<HistorySegment>>,
 }
 
-/// The metadata of an existing key.
+impl HistorySegment {
+    /// `number` counts from 1, at the earliest segment.
+    fn new(number: usize, changes: Vec<KeyChange>, before: Option<Arc<HistorySegment>>) -> Arc<HistorySegment> {
+        let mut links = std::iter::successors(before.as_ref(), |segment| segment.skip.as_ref());
+        let skip = links.nth(number.trailing_zeros() as usize).cloned();
+        Arc::new(HistorySegment { changes, before, skip })
+    }
+}
+
+/// The metadata of a key's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct KeyMetadata {
     pub(crate) position: ChangePosition,
@@ -117,6 +131,29 @@ impl KeyHistory {
         })
     }
 
+    /// The metadata of the value at `position`, if the key has not been deleted since, nor changed very often.
+    pub(crate) fn metadata_at(&self, position: ChangePosition) -> Option<KeyMetadata> {
+        let newest = self.metadata()?;
+        if position == newest.position {
+            return Some(newest);
+        }
+
+        let mut version = newest.version - 1;
+        for run in self.older_runs().take(COUNTED_SEGMENTS_MAX) {
+            let up_to = run.partition_point(|change| change.position() <= position);
+            version -= (run.len() - up_to) as i64;
+            if up_to > 0 {
+                let metadata = KeyMetadata {
+                    position,
+                    version,
+                    ..newest
+                };
+                return (version > 0).then_some(metadata);
+            }
+        }
+        None
+    }
+
     /// Number of changes that a compaction could remove: all except the current value.
     pub(crate) fn compactable(&self) -> u64 {
         u64::from(self.older_length) + u64::from(!self.is_live())
@@ -147,7 +184,8 @@ impl KeyHistory {
                 let end = at.changes.partition_point(|change| change.revision <= revision);
                 return Some(at.changes[end - 1]);
             }
-            segment = at.before.as_ref();
+            let skip = at.skip.as_ref().filter(|far| far.changes[0].revision > revision);
+            segment = skip.or(at.before.as_ref());
         }
         None
     }
@@ -169,11 +207,9 @@ impl KeyHistory {
                 Arc::make_mut(segment).changes.push(newest);
             }
             older => {
-                let segment = HistorySegment {
-                    changes: vec![newest],
-                    before: older.take(),
-                };
-                *older = Some(Arc::new(segment));
+                // All segments but the earliest are full.
+                let number = (self.older_length as usize).div_ceil(SEGMENT_LENGTH) + 1;
+                *older = Some(HistorySegment::new(number, vec![newest], older.take()));
             }
         }
         self.older_length += 1;
@@ -232,8 +268,9 @@ impl KeyHistory {
             left -= taken;
             segment = current.before.as_ref();
         }
-        self.older = rebuilt.into_iter().rev().fold(None, |before, changes| {
-            Some(Arc::new(HistorySegment { changes, before }))
+        let numbered = (1..).zip(rebuilt.into_iter().rev());
+        self.older = numbered.fold(None, |before, (number, changes)| {
+            Some(HistorySegment::new(number, changes, before))
         });
         self.older_length = count;
     }
@@ -270,6 +307,7 @@ impl Drop for HistorySegment {
     /// Frees the chain of segments in a loop. A key with a million changes has a long chain, and the default drop would
     /// recurse once per segment.
     fn drop(&mut self) {
+        self.skip = None;
         let mut next = self.before.take();
         while let Some(segment) = next {
             next = Arc::into_inner(segment).and_then(|mut segment| segment.before.take());
@@ -315,6 +353,26 @@ mod tests {
         let snapshot = history.clone();
         drop(history);
         drop(snapshot);
+    }
+
+    #[test]
+    fn every_revision_is_found_in_a_long_history_that_was_compacted_and_continued() {
+        let change = |revision| KeyChange::new(ChangePosition::first(Revision(revision)), false);
+        let mut history = KeyHistory::new(change(1), Revision(1), 1);
+        for revision in 2..=20_000 {
+            history.push(change(revision), Revision(1), revision);
+            if revision == 9_000 {
+                history.compact(Revision(1_234));
+            }
+        }
+        for revision in 1..=20_000 {
+            let expected = (revision >= 1_234).then(|| change(revision));
+            assert_eq!(history.last_change(Revision(revision)), expected);
+        }
+        for revision in 19_100..=20_000 {
+            let metadata = history.metadata_at(change(revision).position());
+            assert_eq!(metadata.map(|it| it.version), Some(revision));
+        }
     }
 
     proptest! {

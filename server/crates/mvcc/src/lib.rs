@@ -8,6 +8,7 @@ mod error;
 mod located;
 mod marks;
 mod range;
+mod range_read;
 mod record;
 mod revision;
 
@@ -44,7 +45,9 @@ pub use hash::KeyHash;
 pub use key_block::KEY_BYTES_MAX;
 pub use key_index::FoundChanges;
 pub use marks::CompactionMarks;
-pub use range::{KeyRange, RangeContent, RangeOrder, RangeQuery, RangeResult, RecordList, RevisionFilters, SortBy};
+pub use range::{
+    KeyRange, LeaseLookup, RangeContent, RangeOrder, RangeQuery, RangeResult, RecordList, RevisionFilters, SortBy,
+};
 pub use record::{KeyValue, LeaseId, MalformedRecord, RecordFields};
 pub use restore::stored_revision;
 pub use revision::{ChangePosition, RECORD_KEY_BYTES, RecordKey, Revision, SUB_MAX, TOMBSTONE_KEY_BYTES};

@@ -4,14 +4,26 @@
 use std::ops::Range;
 
 use crate::error::MvccError;
+use crate::history::KeyHistory;
 use crate::key_block::KeyParts;
-use crate::revision::ChangePosition;
+use crate::revision::{ChangePosition, Revision};
 
 /// Keys, each with the position of its record.
 #[derive(Default)]
 pub(crate) struct LocatedKeys {
     entries: Vec<(ChangePosition, Range<usize>)>,
     bytes: Vec<u8>,
+    /// One for each entry, or none if the read returns values.
+    metadata: Vec<Option<IndexedMetadata>>,
+}
+
+/// The fields of a record that follow from the index.
+#[derive(Clone, Copy)]
+pub(crate) struct IndexedMetadata {
+    pub(crate) created: Revision,
+    pub(crate) version: i64,
+    /// Whether the key has not changed since, so that it has the same lease.
+    pub(crate) is_newest: bool,
 }
 
 /// A key and the position of its record.
@@ -39,8 +51,23 @@ impl LocatedKeys {
         self.entries.push((position, start..self.bytes.len()));
     }
 
-    pub(crate) fn retain(&mut self, keep: impl Fn(&ChangePosition) -> bool) {
-        self.entries.retain(|(position, _)| keep(position));
+    /// Adds the metadata of the last key.
+    pub(crate) fn push_metadata(&mut self, position: ChangePosition, history: &KeyHistory) {
+        self.metadata
+            .push(history.metadata_at(position).map(|metadata| IndexedMetadata {
+                created: metadata.created,
+                version: metadata.version,
+                is_newest: position == history.newest().position(),
+            }));
+    }
+
+    pub(crate) fn metadata(&self, slot: usize) -> Option<IndexedMetadata> {
+        *self.metadata.get(slot)?
+    }
+
+    /// The size of all keys.
+    pub(crate) fn key_bytes(&self) -> usize {
+        self.bytes.len()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -53,9 +80,5 @@ impl LocatedKeys {
             key: &self.bytes[range],
             position,
         }
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = LocatedKey<'_>> {
-        (0..self.len()).map(|slot| self.get(slot))
     }
 }

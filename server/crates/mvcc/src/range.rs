@@ -4,7 +4,7 @@ use std::num::NonZeroUsize;
 
 use bytes::Bytes;
 
-use crate::record::KeyValue;
+use crate::record::{KeyValue, LeaseId};
 use crate::revision::Revision;
 
 /// A contiguous range of keys, in byte order.
@@ -36,6 +36,9 @@ impl KeyRange {
         }
     }
 }
+
+/// Returns the lease that a key has in the state that is read. With it, a query without values needs no records.
+pub type LeaseLookup<'a> = &'a dyn Fn(&[u8]) -> Option<LeaseId>;
 
 /// A query for the keys of a range.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -191,7 +191,7 @@ impl NewRecord {
 }
 
 /// The fields of a record.
-#[derive(Default)]
+#[derive(Default, PartialEq, Eq)]
 pub struct RecordFields<'a> {
     /// The key.
     pub key: &'a [u8],
@@ -251,7 +251,7 @@ impl<'a> RecordFields<'a> {
         self.lease.map_or(0, |lease| lease.0)
     }
 
-    fn encoded_bytes(&self) -> usize {
+    pub(crate) fn encoded_bytes(&self) -> usize {
         let block = |bytes: &[u8]| match bytes.len() {
             0 => 0,
             length => 1 + varint_bytes(length as u64) + length,
@@ -264,7 +264,7 @@ impl<'a> RecordFields<'a> {
         block(self.key) + block(self.value) + numbers + number(self.lease())
     }
 
-    /// Appends the encoded record to an empty buffer. Returns the positions of key and value.
+    /// Appends the encoded record to a buffer. Returns the positions of key and value in it.
     pub(crate) fn encode(&self, buffer: &mut BytesMut) -> (Span, Span) {
         let key = put_bytes(buffer, 1, self.key);
         for (field, value) in self.numbers() {

@@ -161,7 +161,11 @@ impl SharedIndex {
         direction: Direction,
         visit: impl FnMut(KeyParts<'_>, ChangePosition, &KeyHistory) -> ControlFlow<()>,
     ) {
-        self.scan(|index| index.walk(range, revision, direction, visit));
+        let walk = |index: &KeyIndex| index.walk(range, revision, direction, visit);
+        match range {
+            KeyRange::Single(_) => self.point_read(revision, walk),
+            _ => self.scan(walk),
+        }
     }
 
     /// Heap memory of the index in bytes.

@@ -19,6 +19,7 @@ use crate::compaction::{Compaction, META_BUCKET};
 use crate::error::{MvccError, ReadError};
 use crate::marks::CompactionMarks;
 use crate::range::{RangeQuery, RangeResult};
+use crate::range_read::RangeRead;
 use crate::recent::RecentRecords;
 use crate::record::{KeyValue, LeaseId};
 use crate::restore::{restore, restore_from};
@@ -203,7 +204,7 @@ impl Store {
     /// # Errors
     /// See [`View::range`].
     pub fn range(&self, query: &RangeQuery) -> Result<RangeResult, ReadError> {
-        self.state.range(query, self.state.revision)
+        RangeRead::new(&self.state, query, self.state.revision, None)?.result()
     }
 
     /// The current pair of `key`.

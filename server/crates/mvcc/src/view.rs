@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use bytes::BytesMut;
 use storage::Committed;
 
 use crate::error::{MvccError, ReadError};
 use crate::hash::{self, KeyHash};
 use crate::key_index::FoundChanges;
-use crate::range::{KeyRange, RangeQuery, RangeResult, RecordList};
+use crate::range::{KeyRange, LeaseLookup, RangeQuery, RangeResult, RecordList};
+use crate::range_read::RangeRead;
 use crate::record::{KeyValue, LeaseId};
 use crate::revision::{ChangePosition, RecordKey, Revision};
 use crate::state::{RecordRef, StoreState};
@@ -57,7 +59,15 @@ impl View {
     /// # Errors
     /// If the revision is older than the last compaction or newer than the current one, or a record cannot be read.
     pub fn range(&self, query: &RangeQuery) -> Result<RangeResult, ReadError> {
-        self.state.range(query, self.state.revision)
+        RangeRead::new(&self.state, query, self.revision(), None)?.result()
+    }
+
+    /// Like [`View::range`], but faster for a query without values.
+    ///
+    /// # Errors
+    /// See [`View::range`].
+    pub fn range_with_leases(&self, query: &RangeQuery, lease_of: LeaseLookup<'_>) -> Result<RangeResult, ReadError> {
+        RangeRead::new(&self.state, query, self.revision(), Some(lease_of))?.result()
     }
 
     /// Like [`View::range`], for a [list](RangeQuery::is_list). Zero-copy: the records are borrowed from the
@@ -70,10 +80,10 @@ impl View {
         &'v self,
         query: &RangeQuery,
         lease_of: impl Fn(&[u8]) -> Option<LeaseId>,
-        buffer: &'v mut Vec<u8>,
+        buffer: &'v mut BytesMut,
     ) -> Result<RecordList<'v>, ReadError> {
         debug_assert!(query.is_list());
-        self.state.records(query, self.state.revision, lease_of, buffer)
+        RangeRead::new(&self.state, query, self.revision(), Some(&lease_of))?.records(buffer)
     }
 
     /// Number of keys in `keys` at `revision`, or at the current revision if `revision` is `None`. The cost depends on

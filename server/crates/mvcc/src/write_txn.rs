@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use crate::error::{MvccError, ReadError};
-use crate::range::{KeyRange, RangeQuery, RangeResult};
+use crate::range::{KeyRange, LeaseLookup, RangeQuery, RangeResult};
+use crate::range_read::RangeRead;
 use crate::record::{KeyValue, LeaseId, NewRecord, RecordFields};
 use crate::revision::{ChangePosition, RecordKey, Revision};
 use crate::state::KEY_BUCKET;
@@ -152,7 +153,15 @@ impl<'a> WriteTxn<'a> {
     /// # Errors
     /// See [`View::range`](crate::View::range).
     pub fn range(&self, query: &RangeQuery) -> Result<RangeResult, ReadError> {
-        self.store.state.range(query, self.revision())
+        RangeRead::new(&self.store.state, query, self.revision(), None)?.result()
+    }
+
+    /// Like [`WriteTxn::range`], but faster for a query without values.
+    ///
+    /// # Errors
+    /// See [`View::range`](crate::View::range).
+    pub fn range_with_leases(&self, query: &RangeQuery, lease_of: LeaseLookup<'_>) -> Result<RangeResult, ReadError> {
+        RangeRead::new(&self.store.state, query, self.revision(), Some(lease_of))?.result()
     }
 
     /// The pair of `key` as this transaction sees it.

@@ -56,6 +56,12 @@ pub enum RequestError {
     /// Users or roles have changed since the user was authenticated.
     #[error("authorization has changed")]
     AuthOldRevision,
+    /// The name of a new user or role is too long for a key of the database.
+    #[error("the name is too long")]
+    NameTooLong,
+    /// The roles of a user, or the permissions of a role, are too large for a value of the database.
+    #[error("the user or role is too large")]
+    GrantsTooLarge,
     /// The user does not exist, or the password is wrong.
     #[error("authentication failed")]
     AuthFailed,

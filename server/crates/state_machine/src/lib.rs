@@ -28,7 +28,9 @@ pub use alarm::{Alarm, AlarmKind, Alarms};
 pub use apply::{
     AppliedEntry, AuthoredRevisions, Downgrade, LogPosition, StateMachine, StateMachineSettings, read_position,
 };
-pub use auth::{Auth, AuthChange, AuthRecords, AuthVersion, NewPassword, PasswordCheck, ROOT, Role, User};
+pub use auth::{
+    ANY_AUTH_REVISION, Auth, AuthChange, AuthRecords, Grants, NewPassword, PasswordCheck, ROOT, Role, User,
+};
 pub use checksum::{verify_for_start, verify_stored_state};
 pub use command::{
     AlarmRequest, AuthRequest, Command, CommandError, Compare, CompareOperand, CompareOperator, DeleteRange, Identity,

@@ -7,7 +7,7 @@
 use std::cmp::Ordering;
 use std::num::NonZeroUsize;
 
-use mvcc::{KeyRange, KeyValue, LeaseId, RangeQuery, RangeResult, ReadError, Revision, View};
+use mvcc::{KeyRange, KeyValue, LeaseId, RangeContent, RangeQuery, RangeResult, ReadError, Revision, View};
 
 use crate::alarm::{AlarmKind, Alarms};
 use crate::apply::has_put;
@@ -34,31 +34,9 @@ pub(crate) trait TxnReader {
     fn has_lease(&self, id: LeaseId) -> bool;
 }
 
-impl TxnReader for View {
-    fn range(&self, query: &RangeQuery) -> Result<RangeResult, ReadError> {
-        View::range(self, query)
-    }
-
-    fn exists(&self, key: &[u8]) -> Result<bool, ReadError> {
-        Ok(self.get(key, None)?.is_some())
-    }
-
-    fn revision(&self) -> Revision {
-        View::revision(self)
-    }
-
-    fn compact_revision(&self) -> Option<Revision> {
-        View::compact_revision(self)
-    }
-
-    fn has_lease(&self, _: LeaseId) -> bool {
-        unreachable!("a read-only transaction has no puts")
-    }
-}
-
 impl TxnReader for KvWriter<'_> {
     fn range(&self, query: &RangeQuery) -> Result<RangeResult, ReadError> {
-        self.change.range(query)
+        self.change.range_with_leases(query, &|key| self.leases.lease_of(key))
     }
 
     fn exists(&self, key: &[u8]) -> Result<bool, ReadError> {
@@ -78,15 +56,15 @@ impl TxnReader for KvWriter<'_> {
     }
 }
 
-/// The current state, used to check a transaction before it is proposed.
-struct PrecheckState<'a> {
+/// A published state, for read-only transactions and for the check before a proposal.
+struct PublishedState<'a> {
     view: &'a View,
     leases: &'a Leases,
 }
 
-impl TxnReader for PrecheckState<'_> {
+impl TxnReader for PublishedState<'_> {
     fn range(&self, query: &RangeQuery) -> Result<RangeResult, ReadError> {
-        self.view.range(query)
+        self.view.range_with_leases(query, &|key| self.leases.lease_of(key))
     }
 
     fn exists(&self, key: &[u8]) -> Result<bool, ReadError> {
@@ -114,7 +92,7 @@ pub fn precheck(view: &View, leases: &Leases, alarms: &Alarms, txn: &Txn) -> Res
     if alarms.any(AlarmKind::NoSpace) && has_put(txn) {
         return Err(RequestError::NoSpace.into());
     }
-    let state = PrecheckState { view, leases };
+    let state = PublishedState { view, leases };
     let path = choose_path(&state, txn)?;
     match check(&state, &path, &mut Vec::new()) {
         Err(ApplyError::Rejected(request_error @ (RequestError::Compacted | RequestError::FutureRevision))) => {
@@ -152,15 +130,16 @@ enum TxnStep<'t> {
 }
 
 /// Executes a read-only transaction on a view. Also returns the number of its reads: evaluated compares and ranges.
-pub fn read(view: &View, txn: &Txn) -> Result<(TxnResult, u64), ApplyError> {
-    let path = choose_path(view, txn)?;
-    check(view, &path, &mut Vec::new())?;
+pub fn read(view: &View, leases: &Leases, txn: &Txn) -> Result<(TxnResult, u64), ApplyError> {
+    let state = PublishedState { view, leases };
+    let path = choose_path(&state, txn)?;
+    check(&state, &path, &mut Vec::new())?;
     let mut operations = Vec::with_capacity(path.steps.len());
     let mut pairs = 0;
     for step in &path.steps {
         match step {
             TxnStep::Plain(Operation::Range(range)) => {
-                operations.push(read_range(view, range, &mut pairs)?);
+                operations.push(read_range(&state, range, &mut pairs)?);
             }
             _ => unreachable!("a read-only transaction has only reads"),
         }
@@ -304,6 +283,10 @@ fn execute(writer: &mut KvWriter<'_>, path: TxnPath<'_>, pairs: &mut usize) -> R
 fn evaluate_compare(state: &impl TxnReader, compare: &Compare) -> Result<bool, ApplyError> {
     let mut query = RangeQuery::new(compare.keys.clone());
     query.limit = Some(COMPARE_PAGE);
+    // A record from etcd can name a lease that no longer exists, so only the record decides about a lease.
+    if !matches!(compare.operand, CompareOperand::Value(_) | CompareOperand::Lease(_)) {
+        query.content = RangeContent::KeysOnly;
+    }
     let mut first = true;
     loop {
         let result = state.range(&query)?;

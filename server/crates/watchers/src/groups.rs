@@ -277,12 +277,6 @@ impl Groups {
         self.wake_readers();
     }
 
-    pub(crate) fn wake_streams(&mut self) {
-        let queues = self.streams.values().map(|stream| &stream.queue);
-        self.readers.extend(queues.filter_map(|queue| queue.wake()));
-        self.wake_readers();
-    }
-
     pub(crate) fn stop(&mut self) {
         let queues = self.streams.values().map(|stream| &stream.queue);
         self.readers.extend(queues.filter_map(|queue| queue.stop()));

@@ -23,8 +23,6 @@ pub struct Limits {
     /// Maximum bytes of events in one catch-up step, for all watchers together. A step may be larger only if it
     /// consists of a single revision.
     pub catch_up_bytes: usize,
-    /// Maximum number of watchers on all streams together.
-    pub watchers: usize,
 }
 
 impl Default for Limits {
@@ -38,8 +36,6 @@ impl Default for Limits {
             catch_up_revisions: 1000,
             // Leave room for the header, so that a response fits the 4 MiB that gRPC clients accept by default.
             catch_up_bytes: (4 << 20) - (1 << 10),
-            // This many watchers take about 2 GiB of memory. The largest Kubernetes clusters have far fewer.
-            watchers: 2_000_000,
         }
     }
 }

@@ -31,8 +31,6 @@ pub enum Delivery {
     /// Deliveries from this revision on were dropped. The queue receives no further deliveries until the stream
     /// subscribes again.
     Lost(Revision),
-    /// Wakes an idle stream; see [`Watchers::wake_streams`](crate::Watchers::wake_streams).
-    Wake,
     /// The member is stopping.
     Stop,
 }
@@ -162,17 +160,6 @@ impl DeliveryQueue {
     pub(crate) fn mark_lost(&self, revision: Revision) -> Option<Waker> {
         let mut state = self.lock();
         state.mark_lost(revision);
-        state.reader.take()
-    }
-
-    /// Adds [`Delivery::Wake`], unless the reader has something to read anyway. Returns the waker of the reader, which
-    /// the caller must wake.
-    #[must_use]
-    pub(crate) fn wake(&self) -> Option<Waker> {
-        let mut state = self.lock();
-        if state.deliveries.is_empty() {
-            state.deliveries.push_back(Delivery::Wake);
-        }
         state.reader.take()
     }
 

@@ -161,12 +161,6 @@ impl WatcherStream {
         self.progress_notify_count > 0
     }
 
-    /// Returns the member's maximum number of watchers if that maximum has been reached, and `None` otherwise.
-    #[must_use]
-    pub fn limit_reached(&self) -> Option<usize> {
-        self.registry.is_at_limit().then_some(self.registry.limits().watchers)
-    }
-
     /// Chooses the ID for a new watcher: `requested`, or any unused ID if `requested` is 0. Returns `None` if the
     /// requested ID is already in use.
     pub fn allocate_id(&mut self, requested: i64) -> Option<i64> {
@@ -196,7 +190,6 @@ impl WatcherStream {
         self.progress_notify_count += usize::from(watcher.progress_notify);
         self.unsynced_count += 1;
         self.watchers.insert(id, watcher);
-        self.registry.count_added();
         if next > revision {
             self.join(id, next);
         }
@@ -207,7 +200,6 @@ impl WatcherStream {
         let Some(watcher) = self.watchers.remove(&id) else {
             return false;
         };
-        self.registry.count_removed(1);
         self.progress_notify_count -= usize::from(watcher.progress_notify);
         match watcher.phase {
             SyncState::Synced(_) => self.left_at = self.registry.leave(self.id, id),
@@ -265,7 +257,6 @@ impl WatcherStream {
                 self.notify_idle_watchers(revision, sink);
             }
             Delivery::Lost(from) => self.fall_behind(from),
-            Delivery::Wake => {}
             Delivery::Stop => return Err(Stopped),
         }
         Ok(())
@@ -444,7 +435,6 @@ impl Watcher {
 
 impl Drop for WatcherStream {
     fn drop(&mut self) {
-        self.registry.count_removed(self.watchers.len());
         self.registry.close(self.id);
     }
 }

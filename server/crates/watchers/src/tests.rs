@@ -372,24 +372,6 @@ proptest! {
     }
 }
 
-#[test]
-fn watcher_limit_applies_across_all_streams() {
-    let mut fixture = Fixture::new(Limits {
-        watchers: 2,
-        ..Limits::default()
-    });
-    let other = WatcherStream::open(fixture.watchers.clone());
-    let add = |fixture: &mut Fixture, id| fixture.add(id, interest(KeyRange::All, false), Revision(0));
-    add(&mut fixture, 0);
-    add(&mut fixture, 1);
-    assert_eq!(other.limit_reached(), Some(2));
-    fixture.stream.cancel(0);
-    assert_eq!(other.limit_reached(), None);
-    add(&mut fixture, 2);
-    drop(fixture);
-    assert_eq!(other.limit_reached(), None);
-}
-
 /// If the work were quadratic in the number of watchers, this test would take minutes.
 #[test]
 fn adding_and_cancelling_many_watchers_of_one_key_is_not_quadratic() {

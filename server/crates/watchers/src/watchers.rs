@@ -1,7 +1,6 @@
 //! The watchers of a member, and the changes awaiting delivery.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
@@ -25,8 +24,6 @@ pub struct Watchers {
     /// The watcher groups. The lock is held for a whole delivery, so only the delivering thread may take it. A stream
     /// that needs to change the groups sends a [`Command`] to that thread.
     groups: Mutex<Groups>,
-    /// The number of watchers on all streams.
-    count: AtomicUsize,
     limits: Limits,
 }
 
@@ -42,8 +39,6 @@ struct Inbox {
     bytes: usize,
     /// The first and the last revision that were dropped.
     lost: Option<(Revision, Revision)>,
-    /// See [`Watchers::wake_streams`].
-    wakes_streams: bool,
     /// The number of open streams.
     streams: usize,
     next_stream: u64,
@@ -55,7 +50,7 @@ struct Inbox {
 
 impl Inbox {
     fn is_empty(&self) -> bool {
-        self.commands.is_empty() && self.batches.is_empty() && self.lost.is_none() && !self.wakes_streams
+        self.commands.is_empty() && self.batches.is_empty() && self.lost.is_none()
     }
 
     fn drain(&mut self) -> PendingDeliveries {
@@ -73,7 +68,6 @@ impl Inbox {
             batches: std::mem::take(&mut self.batches),
             // No changes are queued while `lost` is set, so the dropped revisions come after all of `batches`.
             lost: self.lost.take(),
-            wakes_streams: std::mem::take(&mut self.wakes_streams),
         }
     }
 }
@@ -85,7 +79,6 @@ pub struct PendingDeliveries {
     commands: Vec<(StreamId, Command)>,
     batches: VecDeque<Batch>,
     lost: Option<(Revision, Revision)>,
-    wakes_streams: bool,
 }
 
 /// Revisions that were applied together, and the state after them.
@@ -113,7 +106,6 @@ impl Watchers {
                 ..Inbox::default()
             }),
             groups: Mutex::new(Groups::new(revision, limits)),
-            count: AtomicUsize::new(0),
             limits,
         }
     }
@@ -193,13 +185,6 @@ impl Watchers {
         }
     }
 
-    /// Makes sure that each open stream takes another delivery from its queue, even if no key changes.
-    pub fn wake_streams(&self) {
-        let mut inbox = self.lock_inbox();
-        inbox.wakes_streams = true;
-        unlock_and_wake(inbox);
-    }
-
     /// Drains the inbox. The result of the previous call must have been delivered. If the inbox is empty, registers
     /// `waker` for the next arrival.
     pub fn take(&self, waker: &Waker) -> Option<PendingDeliveries> {
@@ -230,9 +215,6 @@ impl Watchers {
         if let Some((from, to)) = pending.lost {
             groups.mark_lost(from, to);
         }
-        if pending.wakes_streams {
-            groups.wake_streams();
-        }
         stats
     }
 
@@ -246,19 +228,6 @@ impl Watchers {
 
     pub(crate) fn limits(&self) -> &Limits {
         &self.limits
-    }
-
-    /// Whether the member has as many watchers as it allows.
-    pub(crate) fn is_at_limit(&self) -> bool {
-        self.count.load(Ordering::Relaxed) >= self.limits.watchers
-    }
-
-    pub(crate) fn count_added(&self) {
-        self.count.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(crate) fn count_removed(&self, watchers: usize) {
-        self.count.fetch_sub(watchers, Ordering::Relaxed);
     }
 
     /// Opens the queue of a new stream.

@@ -12,10 +12,12 @@ use mvcc::{KeyRange, RangeContent, RangeOrder, RangeQuery, SortBy, View};
 use prost::Message;
 use tonic::Status;
 
+use crate::handle::caller::Caller;
 use crate::handle::local_member::LocalMember;
 use crate::http::UnaryResponse;
 use crate::rpc::response_memory::MemoryPermit;
 use crate::sys::clock;
+use crate::sys::memory_budget::Owner;
 use crate::telemetry::trace;
 
 /// The kind of thread on which an attempt runs.
@@ -61,7 +63,7 @@ pub(super) enum BudgetError {
     /// The attempt must be repeated in the next larger tier.
     NeedsNextTier,
     /// The attempt needs this many bytes of memory, which are not available now.
-    NeedsMemory(usize),
+    NeedsMemory(Owner, usize),
 }
 
 impl From<Status> for BudgetError {
@@ -151,17 +153,17 @@ impl Budget<'_> {
     }
 
     /// Reserves memory for a response of this size.
-    pub(super) fn reserve(&mut self, bytes: usize) -> Result<MemoryPermit, BudgetError> {
+    pub(super) fn reserve(&mut self, caller: &Caller, bytes: usize) -> Result<MemoryPermit, BudgetError> {
         self.check_bytes(bytes)?;
         let permit = std::mem::take(&mut self.permit);
-        let permit = self.member.try_reserve_memory(permit, bytes)?;
-        permit.ok_or(BudgetError::NeedsMemory(bytes))
+        let permit = self.member.try_reserve_memory(caller, permit, bytes)?;
+        permit.ok_or_else(|| BudgetError::NeedsMemory(caller.memory_owner(), bytes))
     }
 
     /// Encodes a response. Until it is encoded, the response shares its keys and values with the store.
-    pub(super) fn encode(&mut self, response: &impl Message) -> Result<UnaryResponse, BudgetError> {
+    pub(super) fn encode(&mut self, caller: &Caller, response: &impl Message) -> Result<UnaryResponse, BudgetError> {
         let length = response.encoded_len();
-        let permit = self.reserve(length)?;
+        let permit = self.reserve(caller, length)?;
         let mut message = UnaryResponse::with_prefix(length, length);
         response.encode_raw(&mut message);
         Ok(UnaryResponse {
@@ -188,7 +190,7 @@ where
         (work, tier, permit) = match attempt {
             Attempt::Done(result) => return result,
             Attempt::NeedsNextTier(work) => (work, tier.next(), MemoryPermit::default()),
-            Attempt::NeedsMemory(work, bytes) => (work, tier, member.reserve_memory(bytes).await?),
+            Attempt::NeedsMemory(work, owner, bytes) => (work, tier, member.reserve_memory(&owner, bytes).await?),
         };
     }
 }
@@ -198,7 +200,7 @@ where
 enum Attempt<T, W> {
     Done(Result<T, Status>),
     NeedsNextTier(W),
-    NeedsMemory(W, usize),
+    NeedsMemory(W, Owner, usize),
 }
 
 fn attempt<T, W>(member: &LocalMember, tier: Tier, permit: MemoryPermit, mut work: W) -> Attempt<T, W>
@@ -216,7 +218,7 @@ where
         Ok(result) => Attempt::Done(Ok(result)),
         Err(BudgetError::Failed(status)) => Attempt::Done(Err(status)),
         Err(BudgetError::NeedsNextTier) => Attempt::NeedsNextTier(work),
-        Err(BudgetError::NeedsMemory(bytes)) => Attempt::NeedsMemory(work, bytes),
+        Err(BudgetError::NeedsMemory(owner, bytes)) => Attempt::NeedsMemory(work, owner, bytes),
     }
 }
 

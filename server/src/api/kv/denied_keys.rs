@@ -1,6 +1,7 @@
 //! Finds the keys of a request for which its caller lacks the permission. The state machine only says that there are some.
 
 use bytes::Bytes;
+use mvcc::LeaseId;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 use state_machine::{RequestError, key_range};
@@ -8,8 +9,12 @@ use state_machine::{RequestError, key_range};
 use crate::handle::caller::Caller;
 use crate::threads::views::AppliedState;
 
-/// The `key` and the `range_end` of a part of a request.
-pub(in crate::api) type Keys<'a> = (&'a [u8], &'a [u8]);
+pub(in crate::api) enum Denied<'a> {
+    /// The `key` and the `range_end` of a part of a request.
+    Keys(&'a [u8], &'a [u8]),
+    /// The keys that are attached to the lease of a put.
+    Lease,
+}
 
 pub(in crate::api) struct Permissions<'a> {
     pub(super) caller: &'a Caller,
@@ -17,19 +22,23 @@ pub(in crate::api) struct Permissions<'a> {
 }
 
 impl Permissions<'_> {
-    pub(super) fn denied_in_put<'r>(&self, put: &'r PutRequest) -> Option<Keys<'r>> {
-        let is_denied = self.denies(&put.key, &Bytes::new(), put.prev_kv, true);
-        is_denied.then_some((&put.key, &[]))
+    pub(super) fn denied_in_put<'r>(&self, put: &'r PutRequest) -> Option<Denied<'r>> {
+        if self.denies(&put.key, &Bytes::new(), put.prev_kv, true) {
+            return Some(Denied::Keys(&put.key, &[]));
+        }
+        let AppliedState { auth, leases, .. } = self.state;
+        let check_lease = || auth.check_lease(self.caller.identity(), leases, LeaseId(put.lease));
+        (put.lease != 0 && check_lease() == Err(RequestError::PermissionDenied)).then_some(Denied::Lease)
     }
 
-    pub(super) fn denied_in_delete<'r>(&self, delete: &'r DeleteRangeRequest) -> Option<Keys<'r>> {
+    pub(super) fn denied_in_delete<'r>(&self, delete: &'r DeleteRangeRequest) -> Option<Denied<'r>> {
         let is_denied = self.denies(&delete.key, &delete.range_end, delete.prev_kv, true);
-        is_denied.then_some((&delete.key, &delete.range_end))
+        is_denied.then_some(Denied::Keys(&delete.key, &delete.range_end))
     }
 
-    pub(super) fn denied_in_txn<'r>(&self, txn: &'r TxnRequest) -> Option<Keys<'r>> {
+    pub(super) fn denied_in_txn<'r>(&self, txn: &'r TxnRequest) -> Option<Denied<'r>> {
         let in_read =
-            |key: &'r Bytes, end: &'r Bytes| self.denies(key, end, true, false).then_some((&key[..], &end[..]));
+            |key: &'r Bytes, end: &'r Bytes| self.denies(key, end, true, false).then_some(Denied::Keys(key, end));
         let mut operations = txn.success.iter().chain(&txn.failure);
         let in_compares = txn.compare.iter().find_map(|it| in_read(&it.key, &it.range_end));
         in_compares.or_else(|| {

@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use foldhash::fast::RandomState;
 use proto::etcdserverpb::RangeRequest;
-use state_machine::RequestId;
+use state_machine::{RequestError, RequestId};
 use tonic::Status;
 
 use super::budget::{Budget, BudgetError};
@@ -21,9 +21,9 @@ use super::read_groups::{GroupedRead, ReadGroups};
 use super::write::{self, WriteRequest};
 use super::{KvRequest, KvService, is_read_only};
 use crate::api::unary::admit_inline;
+use crate::handle::caller::Caller;
 use crate::handle::credentials::Credentials;
 use crate::handle::local_member::LocalMember;
-use crate::handle::status;
 use crate::http::{UnaryReply, UnaryRequest, UnaryResponse};
 use crate::rpc::range_encoding::HeaderCache;
 use crate::sys::clock;
@@ -57,6 +57,9 @@ struct PendingWrite {
     trace: Arc<Trace>,
     /// The write's estimated cost against the database quota.
     cost: u64,
+    caller: Caller,
+    /// A copy of the entry, if [`Caller::can_be_outdated`].
+    repetition: Option<EncodedRequest>,
 }
 
 impl KvHandler {
@@ -113,11 +116,17 @@ impl KvHandler {
     ) -> Result<UnaryReply, Status> {
         let (member, cost) = (&*self.kv.member, request.cost());
         let is_plain = member.has_space_for(cost) && request.txn_to_precheck().is_none();
-        let caller = is_plain
-            .then(|| trace::CURRENT.sync_scope(trace.clone(), || write::admit(member, &credentials, &request)))
-            .transpose()?;
-        let Some(caller) = caller.filter(|caller| caller.require_user(&member.views.load()).is_ok()) else {
-            // The quota alarm must be raised, the transaction prechecked or the user looked up in a current state
+        let admit = || -> Result<Option<Caller>, Status> {
+            request.check(member.limits.txn_operations)?;
+            let state = member.views.load();
+            let Ok(caller) = write::authorize(member, &state, &credentials, &request) else {
+                return Ok(None);
+            };
+            write::check_space(member, &state, &request)?;
+            Ok(Some(caller))
+        };
+        let Some(caller) = is_plain.then(admit).transpose()?.flatten() else {
+            // The quota alarm must be raised, the transaction prechecked or a denial confirmed in a current state
             // before anything is proposed, so take the slow path.
             let kv = self.kv.clone();
             return Ok(UnaryReply::Pending(Box::pin(async move {
@@ -126,6 +135,7 @@ impl KvHandler {
         };
         let submitted = clock::monotonic();
         let entry = EncodedRequest::from(&request);
+        let repetition = caller.can_be_outdated().then(|| entry.clone());
         let proposal = member.requests.prepare(caller.identity(), entry, trace.clone())?;
         let pending = PendingWrite {
             stream,
@@ -133,6 +143,8 @@ impl KvHandler {
             submitted,
             trace: trace.clone(),
             cost,
+            caller,
+            repetition,
         };
         self.deadline.get_or_insert(submitted + member.requests.timeout());
         self.pending.insert(proposal.id, pending);
@@ -151,9 +163,18 @@ impl KvHandler {
         if let Some(timings) = timings {
             pending.trace.record_timings(pending.submitted, &timings);
         }
-        let result = applied.result.map_err(status::from_request_error)?;
-        let revision = applied.revision;
-        let respond = || write::respond(&result, revision, &mut Budget::inline(member));
+        let (caller, revision) = (pending.caller, applied.revision);
+        let result = match (applied.result, pending.repetition) {
+            (Ok(result), _) => result,
+            (Err(RequestError::AuthOldRevision), Some(entry)) => {
+                let (kv, confirmed) = (self.kv.clone(), caller.confirmed_by(&member.views.load())?);
+                return Ok(UnaryReply::Pending(Box::pin(async move {
+                    kv.submit(confirmed, cost, entry).await
+                })));
+            }
+            (Err(error), _) => return Err(trace::CURRENT.sync_scope(pending.trace, || caller.refusal(error))),
+        };
+        let respond = || write::respond(&caller, &result, revision, &mut Budget::inline(member));
         if member.has_space_for(cost)
             && let Some(reply) = reply_if_done(trace::CURRENT.sync_scope(pending.trace, respond))
         {
@@ -161,7 +182,7 @@ impl KvHandler {
         }
         let kv = self.kv.clone();
         Ok(UnaryReply::Pending(Box::pin(async move {
-            kv.finish_write(cost, result, revision).await
+            kv.finish_write(caller, cost, result, revision).await
         })))
     }
 }
@@ -171,7 +192,7 @@ fn reply_if_done(attempt: Result<UnaryResponse, BudgetError>) -> Option<UnaryRep
     match attempt {
         Ok(result) => Some(UnaryReply::Ready(Ok(result))),
         Err(BudgetError::Failed(status)) => Some(error_reply(status)),
-        Err(BudgetError::NeedsNextTier | BudgetError::NeedsMemory(_)) => None,
+        Err(BudgetError::NeedsNextTier | BudgetError::NeedsMemory(..)) => None,
     }
 }
 

@@ -17,7 +17,7 @@ pub(super) mod write;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mvcc::{KeyRange, RangeQuery, Revision, View};
+use mvcc::{RangeQuery, Revision, View};
 use prost::Message;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
@@ -28,9 +28,10 @@ use self::budget::{Budget, BudgetError};
 use self::range::{RangeRead, observe_read};
 use self::write::WriteRequest;
 use super::check;
+use crate::handle::caller::Caller;
 use crate::handle::credentials::Credentials;
 use crate::handle::local_member::LocalMember;
-use crate::handle::status::{BadRequest, from_request_error};
+use crate::handle::status::BadRequest;
 use crate::http::UnaryResponse;
 use crate::rpc::range_encoding::HeaderCache;
 use crate::rpc::wire;
@@ -38,6 +39,7 @@ use crate::sys::clock;
 use crate::telemetry::slow_request;
 use crate::telemetry::trace::{self, TracedRequest};
 use crate::threads::encoded_request::EncodedRequest;
+use crate::threads::views::AppliedState;
 
 /// A request that reads or changes keys, and has one response.
 pub(super) enum KvRequest {
@@ -148,13 +150,14 @@ impl KvService {
         let read = move |budget: &mut Budget<'_>| {
             let (member, state) = (budget.member, budget.member.views.load());
             let caller = member.caller_in(&state, &credentials)?;
-            write::note_denied_keys(&caller, &state, &*of_denial);
+            write::check_keys(&caller, &state, &*of_denial)?;
             caller.require_txn(&state, &txn)?;
             charge_txn(budget, &state.view, &txn)?;
-            let (result, reads) = read_txn(&state.view, &txn).map_err(|error| member.handle_read_error(error))?;
+            let (result, reads) =
+                read_txn(&state.view, &state.leases, &txn).map_err(|error| member.handle_read_error(error))?;
             result.pairs().ok_or_else(write::too_many_pairs)?;
             let response = wire::txn(&result, member.header_of(&state));
-            let encoded = budget.encode(&response)?;
+            let encoded = budget.encode(&caller, &response)?;
             trace::with_current(|trace| trace.record_result(result.succeeded.into()));
             member.metrics.mvcc.range.inc_by(reads);
             member.metrics.mvcc.txn.inc_by(u64::from(reads > 1));
@@ -176,33 +179,42 @@ impl KvService {
     ) -> Result<UnaryResponse, Status> {
         let cost = request.cost();
         self.member.check_quota(cost).await?;
-        let mut caller = write::admit(&self.member, &credentials, &request)?;
-        if caller.require_user(&self.member.state()).is_err() {
-            // Such a write must not fill the log. But this member may be behind, and the user new.
-            let state = self.member.linearizable_state().await?;
-            caller = self.member.caller_in(&state, &credentials)?;
-            // Each error is the one that applying the write would give.
-            if caller.require_user(&state).is_err() {
-                state
-                    .auth
-                    .check_write(caller.identity(), &KeyRange::All)
-                    .map_err(from_request_error)?;
-            }
-        }
+        request.check(self.member.limits.txn_operations)?;
+        let caller = self.authorize(&credentials, &request).await?;
+        write::check_space(&self.member, &self.member.views.load(), &request)?;
+
         let mut entry = EncodedRequest::from(&request);
         if let Some(txn) = request.txn_to_precheck() {
             self.precheck(credentials, to_txn(txn)?).await?;
             // The next leader may compact a revision or revoke a lease that the check has found.
             entry.is_repeatable = false;
         }
+        self.submit(caller, cost, entry).await
+    }
+
+    /// Returns the caller of a write, unless the write would be denied.
+    pub(super) async fn authorize(
+        &self,
+        credentials: &Credentials,
+        request: &impl WriteRequest,
+    ) -> Result<Caller, Status> {
+        // An invalid token is refused even without a quorum.
+        self.member.caller_in(&self.member.views.load(), credentials)?;
+        let check = |state: &AppliedState| write::authorize(&self.member, state, credentials, request);
+        self.member.authorize(check).await
+    }
+
+    /// Submits a write that has passed its checks.
+    async fn submit(&self, caller: Caller, cost: u64, entry: EncodedRequest) -> Result<UnaryResponse, Status> {
         let (result, revision) = self.member.submit(&caller, entry).await?;
-        self.finish_write(cost, result, revision).await
+        self.finish_write(caller, cost, result, revision).await
     }
 
     /// Builds the response to a write that has been applied. `cost` is the write's estimated cost against the database
     /// quota.
     pub(super) async fn finish_write(
         &self,
+        caller: Caller,
         cost: u64,
         result: CommandResult,
         revision: Revision,
@@ -210,7 +222,10 @@ impl KvService {
         // Check the database quota again. If other writes have used up the space meanwhile, this write stays applied,
         // but the client gets an error.
         self.member.check_quota(cost).await?;
-        budget::run(&self.member, move |budget| write::respond(&result, revision, budget)).await
+        budget::run(&self.member, move |budget| {
+            write::respond(&caller, &result, revision, budget)
+        })
+        .await
     }
 
     /// Rejects a transaction before it is proposed if different etcd versions would execute it differently.

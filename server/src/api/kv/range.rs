@@ -3,11 +3,13 @@
 
 use std::time::{Duration, Instant};
 
+use bytes::BytesMut;
 use mvcc::ReadError;
 use proto::etcdserverpb::RangeRequest;
 use state_machine::range_query;
 
 use super::budget::{Budget, BudgetError};
+use crate::handle::caller::Caller;
 use crate::handle::credentials::Credentials;
 use crate::handle::local_member::LocalMember;
 use crate::http::UnaryResponse;
@@ -43,20 +45,22 @@ impl RangeRead {
         budget.charge_query(&state.view, &query)?;
         let started = clock::monotonic();
         let header = member.header_of(state);
+        let lease_of = |key: &[u8]| state.leases.lease_of(key);
         let (message, rest, permit) = if query.is_list() {
-            let mut buffer = Vec::new();
+            let mut buffer = BytesMut::new();
             let found = state
                 .view
-                .records(&query, |key| state.leases.lease_of(key), &mut buffer)
+                .records(&query, lease_of, &mut buffer)
                 .map(|list| BorrowedRange { list, header });
-            let (found, length, permit) = self.reserve(found, started, budget)?;
+            let (found, length, permit) = self.reserve(&caller, found, started, budget)?;
             let mut message = UnaryResponse::with_prefix(length, length);
             message.extend_from_slice(headers.encoded(header));
             found.encode_content(&mut message);
             (message, None, permit)
         } else {
-            let found = state.view.range(&query).map(|result| OwnedRange { result, header });
-            let (found, length, permit) = self.reserve(found, started, budget)?;
+            let found = state.view.range_with_leases(&query, &lease_of);
+            let found = found.map(|result| OwnedRange { result, header });
+            let (found, length, permit) = self.reserve(&caller, found, started, budget)?;
             let (message, rest) = found.encode(length, headers, UnaryResponse::with_prefix);
             (message, rest, permit)
         };
@@ -71,6 +75,7 @@ impl RangeRead {
     /// the metrics.
     fn reserve<F: RangeEncoding>(
         &self,
+        caller: &Caller,
         found: Result<F, ReadError>,
         started: Instant,
         budget: &mut Budget<'_>,
@@ -79,7 +84,7 @@ impl RangeRead {
         let result = match found {
             Ok(found) => {
                 let length = found.encoded_len();
-                let permit = budget.reserve(length)?;
+                let permit = budget.reserve(caller, length)?;
                 let (_, count) = found.more_and_count();
                 trace::with_current(|trace| {
                     trace.record_result(i64::try_from(count).unwrap_or(i64::MAX));

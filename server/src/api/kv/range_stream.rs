@@ -85,7 +85,7 @@ impl RangeCursor {
         };
         budget.charge_query(&state.view, &query)?;
         let started = clock::monotonic();
-        let result = state.view.range(&query);
+        let result = state.view.range_with_leases(&query, &|key| state.leases.lease_of(key));
         let took = clock::monotonic() - started;
         let result = result.map_err(|error| {
             member.metrics.record_range(false, took);
@@ -105,9 +105,12 @@ impl RangeCursor {
         } else {
             (response.more, response.count) = (false, 0);
         }
-        let chunk = budget.encode(&RangeStreamResponse {
-            range_response: Some(response),
-        })?;
+        let chunk = budget.encode(
+            &caller,
+            &RangeStreamResponse {
+                range_response: Some(response),
+            },
+        )?;
         member.metrics.record_range(true, took);
         let rest = (!is_last).then(|| RangeCursor {
             query: RangeQuery {

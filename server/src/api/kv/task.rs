@@ -67,7 +67,10 @@ async fn compact(kv: &KvService, credentials: &Credentials, message: Bytes) -> R
     let caller = member.caller_in(&member.state(), credentials)?;
     caller.require_root(&member.state())?;
     let header = member.header(member.compact(&caller, request).await?);
-    budget::run(member, move |budget| budget.encode(&CompactionResponse { header })).await
+    budget::run(member, move |budget| {
+        budget.encode(&caller, &CompactionResponse { header })
+    })
+    .await
 }
 
 /// Returns the messages of a range stream. Each message is read only when the connection can accept it, and holds its

@@ -7,7 +7,7 @@ use state_machine::{CommandResult, RequestError, TXN_PAIRS_MAX};
 use tonic::Status;
 
 use super::budget::{Budget, BudgetError};
-use super::denied_keys::{Keys, Permissions};
+use super::denied_keys::{Denied, Permissions};
 use crate::api::check;
 use crate::handle::caller::Caller;
 use crate::handle::credentials::Credentials;
@@ -32,8 +32,8 @@ pub(in crate::api) trait WriteRequest: RaftRequestField + 'static {
     /// Applies etcd's validation. `operations_max` limits each list of a transaction.
     fn check(&self, operations_max: usize) -> Result<(), BadRequest>;
 
-    /// The first keys for which the caller lacks a permission.
-    fn denied_keys(&self, permissions: &Permissions<'_>) -> Option<Keys<'_>>;
+    /// The first part for which the caller lacks a permission.
+    fn denied(&self, permissions: &Permissions<'_>) -> Option<Denied<'_>>;
 
     /// Returns the transaction if members running etcd 3.5 and 3.6 might execute it differently. If such a member would
     /// reject the transaction, it must be rejected before it is proposed.
@@ -47,50 +47,60 @@ pub(in crate::api) trait WriteRequest: RaftRequestField + 'static {
     }
 }
 
-/// Validates a write and identifies its caller. The caller's permissions are checked later, when the write is applied.
-pub(in crate::api) fn admit<R: WriteRequest>(
+/// Identifies the caller of a write, and fails as applying the write to `state` would for lack of a permission.
+pub(super) fn authorize(
     member: &LocalMember,
+    state: &AppliedState,
     credentials: &Credentials,
-    request: &R,
+    request: &impl WriteRequest,
 ) -> Result<Caller, Status> {
-    request.check(member.limits.txn_operations)?;
-    let state = member.views.load();
-    let caller = member.caller_in(&state, credentials)?;
-    note_denied_keys(&caller, &state, request);
-    if member.space.has_limits(&state.view) {
-        for puts in request.puts() {
-            check_space(member, &state, &caller, &puts)?;
-        }
+    let caller = member.caller_in(state, credentials)?;
+    if !state.auth.is_enabled() {
+        return Ok(caller);
+    }
+    check_keys(&caller, state, request)?;
+
+    // A transaction may name no key.
+    if caller.require_user(state).is_err() {
+        let checked = state.auth.check_write(caller.identity(), &KeyRange::All);
+        checked.map_err(from_request_error)?;
     }
     Ok(caller)
 }
 
-/// Tells the trace of the call which keys the log will show, if the request is then denied.
-pub(super) fn note_denied_keys(caller: &Caller, state: &AppliedState, request: &impl WriteRequest) {
-    if caller.identity().is_some()
-        && let Some((key, end)) = request.denied_keys(&Permissions { caller, state })
-    {
+/// Fails if the caller's permissions do not cover a request, and tells the trace of the call which keys they lack.
+pub(super) fn check_keys(caller: &Caller, state: &AppliedState, request: &impl WriteRequest) -> Result<(), Status> {
+    let Some(denied) = caller
+        .identity()
+        .and_then(|_| request.denied(&Permissions { caller, state }))
+    else {
+        return Ok(());
+    };
+    if let Denied::Keys(key, end) = denied {
         caller.note_denied_keys(key, end);
     }
+    Err(caller.refusal(RequestError::PermissionDenied))
 }
 
-fn check_space(
+/// Applies the quota guard and the budgets. A refusal shows whether a key exists, so the caller must be authorized.
+pub(super) fn check_space(
     member: &LocalMember,
     state: &AppliedState,
-    caller: &Caller,
-    puts: &[&PutRequest],
+    request: &impl WriteRequest,
 ) -> Result<(), Status> {
+    if member.space.has_limits(&state.view) {
+        for puts in request.puts() {
+            check_puts(member, state, &puts)?;
+        }
+    }
+    Ok(())
+}
+
+fn check_puts(member: &LocalMember, state: &AppliedState, puts: &[&PutRequest]) -> Result<(), Status> {
     let checked = member.space.check(&state.view, puts);
     let Some(refusal) = checked.map_err(|error| member.handle_read_error(error))? else {
         return Ok(());
     };
-    // The refusal shows whether a key exists, so a missing permission comes first.
-    for put in puts {
-        let allowed = state
-            .auth
-            .check_write(caller.identity(), &KeyRange::Single(put.key.clone()));
-        allowed.map_err(from_request_error)?;
-    }
     member.metrics.space.refused_writes.inc();
     if let Refusal::Budget { budget, added } = refusal {
         member.space.budgets().record_refusal(&budget, added);
@@ -105,18 +115,19 @@ fn check_space(
 
 /// Builds the response to a write. `revision` is the store's revision after the write.
 pub(super) fn respond(
+    caller: &Caller,
     answer: &CommandResult,
     revision: Revision,
     budget: &mut Budget<'_>,
 ) -> Result<UnaryResponse, BudgetError> {
     let header = budget.member.header(revision);
     match answer {
-        CommandResult::Put(put) => budget.encode(&wire::put(put, header)),
+        CommandResult::Put(put) => budget.encode(caller, &wire::put(put, header)),
         CommandResult::DeleteRange(delete) => {
             budget.charge_keys(delete.previous.len() as u64)?;
             let response = wire::delete_range(delete, header);
             trace::with_current(|trace| trace.record_result(response.deleted));
-            budget.encode(&response)
+            budget.encode(caller, &response)
         }
         CommandResult::Txn(txn) => {
             // Charge the budget before building the response, because an oversized response would be too expensive even
@@ -124,7 +135,7 @@ pub(super) fn respond(
             budget.charge_keys(txn.pairs().unwrap_or(usize::MAX) as u64)?;
             txn.pairs().ok_or_else(too_many_pairs)?;
             trace::with_current(|trace| trace.record_result(txn.succeeded.into()));
-            budget.encode(&wire::txn(txn, header))
+            budget.encode(caller, &wire::txn(txn, header))
         }
         other => Err(unexpected_result(other).into()),
     }
@@ -146,7 +157,7 @@ impl WriteRequest for PutRequest {
         check::put(self)
     }
 
-    fn denied_keys(&self, permissions: &Permissions<'_>) -> Option<Keys<'_>> {
+    fn denied(&self, permissions: &Permissions<'_>) -> Option<Denied<'_>> {
         permissions.denied_in_put(self)
     }
 
@@ -164,7 +175,7 @@ impl WriteRequest for DeleteRangeRequest {
         check::delete_range(self)
     }
 
-    fn denied_keys(&self, permissions: &Permissions<'_>) -> Option<Keys<'_>> {
+    fn denied(&self, permissions: &Permissions<'_>) -> Option<Denied<'_>> {
         permissions.denied_in_delete(self)
     }
 }
@@ -188,7 +199,7 @@ impl WriteRequest for TxnRequest {
         check::txn(self, operations_max)
     }
 
-    fn denied_keys(&self, permissions: &Permissions<'_>) -> Option<Keys<'_>> {
+    fn denied(&self, permissions: &Permissions<'_>) -> Option<Denied<'_>> {
         permissions.denied_in_txn(self)
     }
 

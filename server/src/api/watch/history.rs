@@ -14,6 +14,7 @@ use watchers::{CatchUp, CatchUpStep};
 use crate::handle::local_member::LocalMember;
 use crate::handle::status::{from_join_error, from_memory_error};
 use crate::rpc::response_memory::{MemoryPermit, UNCOUNTED_BYTES_MAX};
+use crate::sys::memory_budget::Owner;
 
 /// A batch of history, and the memory permit for its events.
 pub(super) type HistoryStep = (CatchUpStep, MemoryPermit);
@@ -22,6 +23,7 @@ pub(super) type HistoryStep = (CatchUpStep, MemoryPermit);
 /// for memory.
 pub(super) async fn read_step(
     member: Arc<LocalMember>,
+    owner: Owner,
     missed: CatchUp,
     late: Arc<Notify>,
 ) -> Result<HistoryStep, Status> {
@@ -29,10 +31,10 @@ pub(super) async fn read_step(
     let mut permit = MemoryPermit::default();
     loop {
         let read_permit = member.watches.history_permit().await;
-        let (reader, missed) = (member.clone(), missed.clone());
+        let (reader, of_step, missed) = (member.clone(), owner.clone(), missed.clone());
         let attempt = tokio::task::spawn_blocking(move || {
             let _read_permit = read_permit;
-            try_read(&reader, &missed, permit)
+            try_read(&reader, &of_step, &missed, permit)
         });
         match attempt.await.map_err(|lost| from_join_error(&lost))?? {
             Break((step, permit)) => {
@@ -41,7 +43,7 @@ pub(super) async fn read_step(
             }
             // Do not hold a database snapshot while waiting: it would keep the file from shrinking.
             Continue(bytes) => {
-                let acquired = member.response_memory.acquire_with_retry(bytes).await;
+                let acquired = member.response_memory.acquire_with_retry(&owner, bytes).await;
                 permit = acquired.map_err(from_memory_error)?;
             }
         }
@@ -51,6 +53,7 @@ pub(super) async fn read_step(
 /// Reads a step if the permit `held` or the free memory covers it. Otherwise returns the number of bytes to wait for.
 fn try_read(
     member: &LocalMember,
+    owner: &Owner,
     missed: &CatchUp,
     held: MemoryPermit,
 ) -> Result<ControlFlow<HistoryStep, u64>, Status> {
@@ -63,7 +66,7 @@ fn try_read(
         let bytes = plan.bytes() as u64;
         let permit = if held.covers(bytes, memory) {
             held
-        } else if let Some(permit) = memory.try_acquire(bytes).map_err(from_memory_error)? {
+        } else if let Some(permit) = memory.try_acquire(owner, bytes).map_err(from_memory_error)? {
             permit
         } else if bytes <= bytes_max {
             // Other responses have taken the spare memory meanwhile, so retry with a step that is too small to need a

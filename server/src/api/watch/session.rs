@@ -13,7 +13,7 @@ use mvcc::Revision;
 use proto::etcdserverpb::watch_create_request::FilterType;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use state_machine::{AuthVersion, key_range};
+use state_machine::key_range;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Request, Status};
@@ -21,6 +21,7 @@ use watchers::{Delivery, NewWatcher, ProgressMark, WatchFilter, WatcherStream, i
 
 use super::responses::{NO_WATCHER, ResponseWriter};
 use super::{frames, history};
+use crate::handle::caller::Caller;
 use crate::handle::credentials::Credentials;
 use crate::handle::local_member::LocalMember;
 use crate::handle::status::{from_join_error, from_request_error};
@@ -28,10 +29,11 @@ use crate::http::ResponseSink;
 use crate::http::remote_address;
 use crate::rpc::response_memory::MemoryPermit;
 use crate::sys::clock;
-use crate::sys::memory_budget::Reservation;
+use crate::sys::memory_budget::{Owner, Reservation};
 use crate::sys::random;
 use crate::telemetry::metrics::StreamApi;
 use crate::telemetry::refused_clients::Denial;
+use crate::threads::grant_watch::GrantWatch;
 use crate::threads::requests::SubmitError;
 use crate::threads::views::AppliedState;
 
@@ -44,8 +46,8 @@ pub(super) struct WatchSession {
     member: Arc<LocalMember>,
     /// Metadata and certificate of the call.
     head: Request<()>,
-    /// Each watcher was permitted at this version, or at a later one.
-    checked_auth: AuthVersion,
+    /// Each watcher was permitted by these grants, or by later ones. `None` before the first watcher.
+    grants: Option<GrantWatch>,
     /// The raft term for response headers, as of the last check.
     term: u64,
     /// The encoded cluster and member ids for response headers.
@@ -60,10 +62,11 @@ pub(super) struct WatchSession {
     permit: MemoryPermit,
     /// Ticks whenever idle watchers are due for a progress notification.
     ticks: Interval,
-    /// The memory of the stream and its watchers, or the error that ends a stream that got none.
+    owner: Owner,
+    /// The memory of the stream, or the error that ends a stream that got none.
     memory: Result<Reservation, Status>,
-    /// The part of each watcher, by id.
-    watcher_bytes: HashMap<i64, usize>,
+    /// The memory of each watcher, by id.
+    watcher_memory: HashMap<i64, Reservation>,
 }
 
 impl WatchSession {
@@ -72,13 +75,14 @@ impl WatchSession {
         member.metrics().watch.streams.inc();
         let ticks = jittered_interval(member.limits().progress_interval);
         let identity = member.identity();
-        let mut memory = member.watcher_memory.reservation();
+        let owner = member.memory_owner(&Credentials::from_request(&head), remote_address(head.extensions()));
         let state = member.state();
         WatchSession {
-            checked_auth: state.auth.version(),
+            grants: None,
             term: state.applied.term,
-            memory: memory.grow(STREAM_BYTES).map(|()| memory),
-            watcher_bytes: HashMap::new(),
+            memory: member.watcher_memory.reserve_or_refuse(&owner, STREAM_BYTES),
+            watcher_memory: HashMap::new(),
+            owner,
             ids: frames::encode_ids(identity.cluster.0, identity.member.0),
             member,
             head,
@@ -113,6 +117,11 @@ impl WatchSession {
             self.permit = MemoryPermit::default();
             let has_more = self.catch_up(context, sink)? || self.tick(context) || self.deliver_queued(context, sink)?;
             if !has_more {
+                // An idle stream learns of a revocation too.
+                self.enforce_permissions(sink)?;
+                if let Some(grants) = &mut self.grants {
+                    grants.register(context);
+                }
                 break;
             }
         }
@@ -156,12 +165,13 @@ impl WatchSession {
     fn enforce_permissions(&mut self, sink: &mut dyn ResponseSink) -> Result<(), Status> {
         let state = self.member.views.load();
         self.term = state.applied.term;
-        let version = state.auth.version();
-        if std::mem::replace(&mut self.checked_auth, version) == version || self.stream.watcher_count() == 0 {
+        let has_changed = self.grants.as_mut().is_some_and(|it| it.take_change(&state.auth));
+        if !has_changed || self.stream.watcher_count() == 0 {
             return Ok(());
         }
 
-        let caller = self.member.caller_in(&state, &Credentials::from_request(&self.head))?;
+        // The caller is another one if authentication was enabled or disabled.
+        let (caller, state) = self.follow_caller()?;
         caller.require_user(&state)?;
         let denied: Vec<(i64, Status)> = self
             .stream
@@ -174,11 +184,29 @@ impl WatchSession {
         Ok(())
     }
 
+    /// Identifies the caller, and follows its grants from now on. The state is no older than those grants.
+    fn follow_caller(&mut self) -> Result<(Caller, Arc<AppliedState>), Status> {
+        loop {
+            let caller = self.member.caller(&self.head)?;
+            self.grants = Some(self.member.views.watch_grants(caller.user().map(str::to_owned)));
+            let state = self.member.state();
+            let confirmed = self.member.caller_in(&state, &Credentials::from_request(&self.head))?;
+            if confirmed.user() == caller.user() {
+                return Ok((confirmed, state));
+            }
+        }
+    }
+
     /// Sends the events of a finished history read. Returns false if no read has finished.
     fn catch_up(&mut self, context: &mut Context<'_>, sink: &mut dyn ResponseSink) -> Result<bool, Status> {
         if self.step.is_none() && self.stream.unsynced_count() > 0 {
             let missed = self.stream.catch_up();
-            let read = history::read_step(self.member.clone(), missed, sink.disconnect().clone());
+            let read = history::read_step(
+                self.member.clone(),
+                self.owner.clone(),
+                missed,
+                sink.disconnect().clone(),
+            );
             self.step = Some(AbortOnDropHandle::new(tokio::spawn(read)));
         }
         let Some(step) = &mut self.step else {
@@ -240,9 +268,8 @@ impl WatchSession {
     }
 
     fn create(&mut self, request: &WatchCreateRequest, sink: &mut dyn ResponseSink) {
-        let state = self.member.state();
-        let revision = state.view.revision();
-        let checked = self.check(request, &state);
+        let revision = self.member.state().view.revision();
+        let checked = self.check(request);
         let mut response = WatchResponse {
             header: self.member.header(revision),
             watch_id: NO_WATCHER,
@@ -271,7 +298,7 @@ impl WatchSession {
 
     /// Checks a request to create a watcher. Returns the watcher's id and interest, or the reason for rejecting the
     /// request.
-    fn check(&mut self, request: &WatchCreateRequest, state: &AppliedState) -> Result<(i64, WatchFilter), String> {
+    fn check(&mut self, request: &WatchCreateRequest) -> Result<(i64, WatchFilter), String> {
         if request.start_revision < 0 {
             let status = from_request_error(state_machine::RequestError::Compacted);
             return Err(status.message().to_owned());
@@ -281,11 +308,15 @@ impl WatchSession {
         } else {
             request.key.clone()
         };
-        let caller = self
-            .member
-            .caller(&self.head)
-            .map_err(|status| cancel_reason(&status))?;
-        if let Err(status) = caller.require_read(state, &key, &request.range_end) {
+        let identified = if self.stream.watcher_count() == 0 {
+            self.follow_caller()
+        } else {
+            self.member
+                .caller(&self.head)
+                .map(|caller| (caller, self.member.state()))
+        };
+        let (caller, state) = identified.map_err(|status| cancel_reason(&status))?;
+        if let Err(status) = caller.require_read(&state, &key, &request.range_end) {
             // Only the watcher fails, so the end of the call does not show the denial.
             if let (Code::PermissionDenied, Some(identity)) = (status.code(), caller.identity()) {
                 let denial = Denial::of_keys(&identity.user, &key, &request.range_end);
@@ -302,19 +333,14 @@ impl WatchSession {
         if is_empty_range(&keys) {
             return Err("mvcc: watcher range is empty".to_owned());
         }
-        if let Some(limit) = self.stream.limit_reached() {
-            return Err(format!(
-                "rpc error: code = ResourceExhausted desc = etcdserver: too many watchers: \
-                 a member allows {limit}; cancel some, or watch through another member"
-            ));
-        }
         let Some(id) = self.stream.allocate_id(request.watch_id) else {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned());
         };
         let bytes = WATCHER_BYTES + request.key.len() + request.range_end.len();
-        let memory = self.memory.as_mut().map_err(|status| cancel_reason(status))?;
-        memory.grow(bytes).map_err(|status| cancel_reason(&status))?;
-        self.watcher_bytes.insert(id, bytes);
+        self.memory.as_ref().map_err(cancel_reason)?;
+        let memory = self.member.watcher_memory.reserve_or_refuse(&self.owner, bytes);
+        self.watcher_memory
+            .insert(id, memory.map_err(|status| cancel_reason(&status))?);
         let filtered = |kind: FilterType| request.filters.contains(&kind.into());
         let interest = WatchFilter {
             keys,
@@ -331,9 +357,7 @@ impl WatchSession {
         if !self.stream.cancel(id) {
             return;
         }
-        if let (Ok(memory), Some(bytes)) = (&mut self.memory, self.watcher_bytes.remove(&id)) {
-            memory.shrink(bytes);
-        }
+        self.watcher_memory.remove(&id);
         self.member.metrics().watch.watchers.dec();
         let revision = self.member.state().view.revision();
         let response = WatchResponse {

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, SEC_WEBSOCKET_PROTOCOL, UPGRADE, WWW_AUTHENTICATE};
 use http::{Extensions, HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited, StreamBody};
@@ -36,7 +36,7 @@ use super::remote_address::remote_address;
 use super::request_body::RequestBody;
 use super::{BoxBody, BoxError, full_body};
 use crate::rpc::methods;
-use crate::sys::memory_budget::{MemoryBudget, Reservation};
+use crate::sys::memory_budget::BufferMemory;
 use messages::FrameDecoder;
 
 /// How many times larger than the message size limit a JSON request may be. Base64 adds a third to the size, and field
@@ -131,11 +131,7 @@ where
     let (head, body) = request.into_parts();
     let call = GatewayCall::new(&head, method, errors);
     let bytes_max = JSON_BYTES_PER_BYTE * provider.call_limits().message_bytes;
-    let mut memory = head
-        .extensions
-        .get()
-        .map(MemoryBudget::reservation)
-        .expect("every connection has a budget");
+    let mut memory = provider.request_memory(&head.headers, &head.extensions);
     if call.method.is_client_streaming() {
         let (sender, frames) = mpsc::channel(BUFFERED_REQUESTS_MAX);
         let kind = call.method.input();
@@ -169,7 +165,7 @@ pub(super) fn task_failure_response(_: JoinError) -> Response<BoxBody> {
 }
 
 /// Reads the whole body of a request. If the announced size is too large, the body is rejected without being read.
-async fn read_body(mut body: RequestBody, bytes_max: usize, memory: &mut Reservation) -> Result<Bytes, Status> {
+async fn read_body(mut body: RequestBody, bytes_max: usize, memory: &mut BufferMemory) -> Result<Bytes, Status> {
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large(bytes_max));
     }
@@ -181,7 +177,7 @@ async fn read_body(mut body: RequestBody, bytes_max: usize, memory: &mut Reserva
             if json.len() + data.len() > bytes_max {
                 return Err(too_large(bytes_max));
             }
-            memory.grow(data.len())?;
+            memory.resize(json.len() + data.len())?;
             json.extend_from_slice(&data);
         }
         Ok(json.freeze())
@@ -430,21 +426,21 @@ fn result_line(json: &[u8]) -> Bytes {
 async fn translate_all(
     mut body: RequestBody,
     bytes_max: usize,
-    mut memory: Reservation,
+    mut memory: BufferMemory,
     kind: MessageDescriptor,
     frames: mpsc::Sender<Result<Bytes, Status>>,
 ) {
     let translate = async {
         let (mut json, mut ends) = (BytesMut::new(), ValueEnds::default());
         loop {
+            memory.resize(json.len())?;
             let chunk = next_chunk(&mut body, json.is_empty()).await?;
             let (is_eof, chunk) = (chunk.is_none(), chunk.unwrap_or_default());
-            memory.grow(chunk.len())?;
             json.extend_from_slice(&chunk);
             let may_parse = ends.scan(&chunk) || is_eof;
             loop {
                 let blanks = json.len() - json.trim_ascii_start().len();
-                memory.shrink(json.split_to(blanks).len());
+                json.advance(blanks);
                 if !may_parse || json.is_empty() {
                     break;
                 }
@@ -454,7 +450,7 @@ async fn translate_all(
                     // As in etcd, the earlier requests stay in effect.
                     Err(_) => return Ok(()),
                 };
-                memory.shrink(json.split_to(consumed).len());
+                json.advance(consumed);
                 if frames.send(Ok(frame)).await.is_err() {
                     return Ok(());
                 }

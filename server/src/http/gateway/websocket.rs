@@ -2,19 +2,24 @@
 //! message is one line of the response.
 
 use std::convert::Infallible;
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use futures_util::{SinkExt, StreamExt};
 use http::header::{CONNECTION, COOKIE, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use hyper::body::Body;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use prost_reflect::MethodDescriptor;
+use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+use tokio_util::io::{ReaderStream, StreamReader};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tower_service::Service;
@@ -25,6 +30,7 @@ use super::{
     StatusProvider, UPGRADE, full_body, messages, send_lines, stream_body, text_response,
 };
 use crate::http::upgrade::UpgradeTask;
+use crate::sys::memory_budget::BufferMemory;
 
 /// Each WebSocket has such a buffer, also while it is idle.
 const READ_BYTES: usize = 8 << 10;
@@ -88,12 +94,14 @@ where
     let (requests, frames) = mpsc::channel(BUFFERED_REQUESTS_MAX);
     let prepared = call.prepare(provider, stream_body(frames));
     let (method, errors) = (call.method, call.errors);
+    let memory = Arc::new(Mutex::new(provider.request_memory(&head.headers, &head.extensions)));
     task.spawn(async move {
         // The client disconnected before the upgrade.
         let Ok(upgraded) = upgrade.await else {
             return;
         };
-        let stream = TokioIo::new(upgraded);
+        let (reader, writer) = tokio::io::split(TokioIo::new(upgraded));
+        let stream = tokio::io::join(counted(reader, memory.clone()), writer);
         let socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(limits)).await;
         // Start relaying messages without waiting for the response, because many services send nothing before they
         // receive the first message.
@@ -102,7 +110,7 @@ where
         let call = async move { send_lines(prepared.send(grpc).await, output, errors, sender).await };
         // The call ends with the socket, also while it waits for its first response.
         let _call = AbortOnDropHandle::new(tokio::spawn(call));
-        relay_messages(socket, &method, errors, lines, requests).await;
+        relay_messages(socket, &memory, &method, errors, lines, requests).await;
     });
     let mut response = Response::new(full_body(Bytes::new()));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -118,9 +126,21 @@ where
     response
 }
 
+/// Counts the bytes that are read against `memory`, and fails if there is none. The library shows no partial message.
+fn counted(reader: impl AsyncRead + Unpin, memory: Arc<Mutex<BufferMemory>>) -> impl AsyncRead + Unpin {
+    let chunks = ReaderStream::with_capacity(reader, READ_BYTES).map(move |chunk| {
+        let (chunk, mut memory) = (chunk?, memory.lock().unwrap_or_else(PoisonError::into_inner));
+        let bytes = memory.bytes() + chunk.len();
+        memory.resize(bytes).map_err(io::Error::other)?;
+        Ok::<_, io::Error>(chunk)
+    });
+    StreamReader::new(chunks)
+}
+
 /// Relays both directions independently, because a service stops reading requests while its responses are not read.
 async fn relay_messages<S>(
     socket: WebSocketStream<S>,
+    memory: &Mutex<BufferMemory>,
     method: &MethodDescriptor,
     errors: ErrorFormat,
     mut lines: mpsc::Receiver<Bytes>,
@@ -128,13 +148,14 @@ async fn relay_messages<S>(
 ) where
     S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin,
 {
-    use futures_util::{SinkExt, StreamExt};
     let (mut outgoing, mut incoming) = socket.split();
     let (error_sender, mut error_lines) = mpsc::channel::<Bytes>(BUFFERED_RESPONSES_MAX);
     let receive = async {
         let mut requests = Some(requests);
         loop {
-            let json = match incoming.next().await {
+            let received = incoming.next().await;
+            memory.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            let json = match received {
                 Some(Ok(message @ (Message::Text(_) | Message::Binary(_)))) => message.into_data(),
                 Some(Ok(Message::Close(_)) | Err(_)) | None => return,
                 Some(Ok(_)) => continue,

@@ -1,8 +1,8 @@
 //! Limits the memory for unread responses that are too small to have a memory permit of their own.
 //!
 //! Small responses never wait for memory, so that other clients' large responses cannot delay them. Instead, each
-//! connection has a fixed allowance for small responses. Responses beyond the allowance count against the member's
-//! limit on response memory. If that limit is reached too, further responses are replaced with an error, which only
+//! connection has a fixed allowance for small responses. Responses beyond the allowance count against its user's
+//! share of the response memory. If that is used up too, further responses are replaced with an error, which only
 //! affects the client that does not read.
 
 use std::sync::Arc;
@@ -11,11 +11,12 @@ use bytes::Bytes;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
+use super::ClientInfo;
 use super::unary::FastPathService;
-use crate::rpc::response_memory::UNCOUNTED_BYTES_MAX;
+use crate::sys::memory_budget::Owner;
 
 /// The allowance per connection; about the size of a connection's other buffers.
-const ALLOWANCE_BYTES: usize = 1 << 20;
+const ALLOWANCE_BYTES: usize = 64 << 10;
 /// Responses below this size, such as most write responses, are not counted, because they take less memory than the
 /// state of their stream.
 pub(super) const COUNTED_BYTES_MIN: usize = 256;
@@ -25,6 +26,7 @@ pub(super) const COUNTED_BYTES_MIN: usize = 256;
 pub(super) struct Backlog {
     allowance: Arc<Semaphore>,
     service: Arc<dyn FastPathService>,
+    owner: Arc<Owner>,
     /// Notifying this handle closes the connection.
     disconnect: Arc<Notify>,
 }
@@ -43,8 +45,13 @@ impl AsRef<[u8]> for BytesWithPermit {
 }
 
 impl Backlog {
-    pub(super) fn new(service: Arc<dyn FastPathService>, disconnect: Arc<Notify>) -> Backlog {
+    pub(super) fn new(service: Arc<dyn FastPathService>, client: &ClientInfo, disconnect: Arc<Notify>) -> Backlog {
+        let user = client
+            .certificate
+            .as_ref()
+            .map(|certificate| certificate.common_name.as_str());
         Backlog {
+            owner: Arc::new(Owner::new(user, client.remote)),
             allowance: Arc::new(Semaphore::new(ALLOWANCE_BYTES)),
             service,
             disconnect,
@@ -60,11 +67,10 @@ impl Backlog {
         if let Ok(permit) = self.allowance.clone().try_acquire_many_owned(size) {
             return Ok(Bytes::from_owner(BytesWithPermit { bytes, permit }));
         }
-        let counted = u64::from(size).max(UNCOUNTED_BYTES_MAX + 1);
-        let permit = self.service.try_reserve(counted).ok_or_else(|| {
+        let permit = self.service.reserve_unread(&self.owner, bytes.len()).ok_or_else(|| {
             Status::resource_exhausted(
                 "etcdserver: too many unread responses on this connection, and \
-                 --answer-memory-bytes is used up; if the request was a write, it has been applied",
+                 its share of --answer-memory-bytes is used up; if the request was a write, it has been applied",
             )
         })?;
         permit.mark_sending(&self.disconnect);

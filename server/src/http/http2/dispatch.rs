@@ -157,7 +157,9 @@ where
         context: &mut Context<'_>,
     ) {
         partial.append(bytes);
-        if !end_stream && partial.awaits_more() && self.partial_calls.len() < partial_call::BUFFERED_CALLS_MAX {
+        let buffered = || self.partial_calls.values().map(|call| call.body.len()).sum();
+        if !end_stream && self.partial_calls.len() < partial_call::BUFFERED_CALLS_MAX && partial.awaits_more(buffered())
+        {
             self.stash_newest();
             self.newest = Some((stream, partial));
             return;

@@ -19,6 +19,7 @@ use super::mailbox::{Command, Mailbox};
 use crate::http::call_metrics::StreamCall;
 use crate::http::call_timeouts::MESSAGE_TIMEOUT;
 use crate::http::message_framing::PREFIX_BYTES;
+use crate::sys::memory_budget::BufferMemory;
 
 /// A stream stops producing responses when it has this many bytes queued (backpressure). The queues of other streams do
 /// not count, so a large response on one stream cannot delay keepalives and events on another.
@@ -60,6 +61,8 @@ pub(crate) struct StreamSetup {
     /// When this future completes, the server ends the stream with the resulting status, even if the client has not
     /// closed the stream.
     pub end: Option<Pin<Box<dyn Future<Output = Status> + Send>>>,
+    /// Counts the input that waits for its rest, or for the handler.
+    pub input_memory: BufferMemory,
     /// The largest message that the client may send.
     pub message_bytes_max: usize,
 }
@@ -212,6 +215,12 @@ impl InlineStream {
         // Copy the remainder, so that it does not keep the whole read buffer alive.
         let left = std::mem::take(&mut self.new_input);
         self.input.extend_from_slice(&left);
+        if self.input.is_empty() {
+            self.input = BytesMut::new();
+        }
+        if let Err(status) = self.setup.input_memory.resize(self.input.len()) {
+            return self.end(connection, &status);
+        }
         if self.is_overdue(connection, &mut context) {
             let status = Status::deadline_exceeded("timed out while receiving the request");
             return self.end(connection, &status);
@@ -364,6 +373,7 @@ mod tests {
     use super::*;
     use crate::http::call_metrics::CallOrigin;
     use crate::http::tests::FakeMember;
+    use crate::sys::memory_budget::{MemoryBudget, Owner};
 
     /// A handler that echoes one message at a time, and needs two polls for each message.
     #[derive(Default)]
@@ -433,6 +443,7 @@ mod tests {
         let setup = StreamSetup {
             handler: Box::new(SlowHandler::default()),
             end: None,
+            input_memory: BufferMemory::new(MemoryBudget::new("requests", 100, 0), Owner::Address(None)),
             message_bytes_max: 10,
         };
         let method = crate::rpc::methods::find("/etcdserverpb.Lease/LeaseKeepAlive").expect("a method");

@@ -211,7 +211,7 @@ where
             unary_handler: unary.as_ref().map(|unary| unary.service.unary_handler()),
             backlog: unary
                 .as_ref()
-                .map(|unary| Backlog::new(unary.service.clone(), disconnect.clone())),
+                .map(|unary| Backlog::new(unary.service.clone(), &client, disconnect.clone())),
             deadlines: Deadlines::default(),
             written: 0,
             queued: HashMap::default(),

@@ -9,8 +9,8 @@ use transport::RequestHead;
 use crate::http::message_framing::PREFIX_BYTES;
 use crate::rpc::methods::RpcMethod;
 
-/// A partial message of up to this size is buffered in the connection task. A call with a larger message gets a task of
-/// its own, to which the message is streamed.
+/// Partial messages of up to this size in total are buffered in the connection task. Any other call gets a task of its
+/// own, to which the message is streamed, and which counts it against the memory for unfinished requests.
 const BUFFERED_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of buffered calls. Buffered bytes count against the connection's flow control window, and must never
 /// fill that window.
@@ -36,12 +36,13 @@ impl PartialCall {
         }
     }
 
-    /// Whether the message is incomplete and small enough to be buffered.
-    pub(super) fn awaits_more(&self) -> bool {
+    /// Whether the message is incomplete and small enough to be buffered beside the `buffered` bytes of other calls.
+    pub(super) fn awaits_more(&self, buffered: usize) -> bool {
         let Some(([_, length @ ..], message)) = self.body.split_first_chunk::<PREFIX_BYTES>() else {
             return true;
         };
-        (message.len() + 1..=BUFFERED_BYTES_MAX).contains(&(u32::from_be_bytes(*length) as usize))
+        (message.len() + 1..=BUFFERED_BYTES_MAX.saturating_sub(buffered))
+            .contains(&(u32::from_be_bytes(*length) as usize))
     }
 
     /// Copies the body out of the read buffer, because a few bytes would otherwise keep the whole buffer alive.
@@ -65,10 +66,10 @@ mod tests {
                 since: Instant::now(),
                 body: Bytes::from_static(&[0]),
             };
-            assert!(partial.awaits_more());
+            assert!(partial.awaits_more(0));
             partial.append(Bytes::copy_from_slice(&(announced as u32).to_be_bytes()));
             partial.append(vec![0; received].into());
-            partial.awaits_more()
+            partial.awaits_more(0)
         };
         assert!(awaits_more(10, 9) && awaits_more(BUFFERED_BYTES_MAX, 0));
         assert!(!awaits_more(0, 0) && !awaits_more(10, 10));

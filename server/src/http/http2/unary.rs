@@ -2,6 +2,7 @@
 //! a task, body or channel. Calls that arrive together are proposed as one batch and complete together.
 
 use std::future::Future;
+use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use crate::http::client_certificate::ClientCertificate;
 use crate::http::message_framing::PREFIX_BYTES;
 use crate::rpc::methods::RpcMethod;
 use crate::rpc::response_memory::MemoryPermit;
+use crate::sys::memory_budget::Owner;
 use crate::telemetry::trace::{self, Trace};
 
 /// Maximum number of calls that wait inline for something other than the raft log. Further calls get a task of their
@@ -40,8 +42,8 @@ pub(crate) trait FastPathService: Send + Sync {
     /// Calls `work`. Proposals submitted during `work` form one batch.
     fn with_batch(&self, work: &mut dyn FnMut());
 
-    /// Reserves memory for a response of this size, if it is available now.
-    fn try_reserve(&self, bytes: u64) -> Option<MemoryPermit>;
+    /// Reserves memory for a response that the client has not read, if the owner may have it now.
+    fn reserve_unread(&self, owner: &Owner, bytes: usize) -> Option<MemoryPermit>;
 }
 
 /// Handles the unary calls of one connection.
@@ -95,6 +97,8 @@ pub(crate) struct CallHead<'r> {
     pub fields: &'r [HeaderField],
     /// The client's certificate, if its common name is used for authentication.
     pub client: Option<&'r ClientCertificate>,
+    /// The client's address; `None` for Unix sockets.
+    pub remote: Option<SocketAddr>,
 }
 
 /// A complete request.
@@ -213,6 +217,7 @@ impl FastPath {
                 call,
                 fields: &head.fields,
                 client,
+                remote: self.origin.remote,
             },
             message: body.slice(PREFIX_BYTES..),
             trace: &trace,
@@ -233,6 +238,7 @@ impl FastPath {
             call,
             fields: &head.fields,
             client,
+            remote: self.origin.remote,
         };
         let setup = self.service.open_stream(&request)?;
         let call = StreamCall::start(call, client_version(head), &self.origin);

@@ -111,7 +111,7 @@ fn changed_value_fails_every_read_of_it_and_no_other() {
         assert!(is_quarantined(&view.records(
             &RangeQuery::new(KeyRange::All),
             |_| None,
-            &mut Vec::new()
+            &mut Default::default()
         )));
         assert!(view.history(Revision(2)).unwrap().any(|event| event.is_err()));
         for keys in [single("k1"), KeyRange::All] {

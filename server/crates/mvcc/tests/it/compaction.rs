@@ -421,7 +421,9 @@ fn record_with_a_changed_key_is_neither_returned_nor_deleted() {
     for error in [
         view.get(b"tenant-a", None).unwrap_err().to_string(),
         view.range(&all).unwrap_err().to_string(),
-        view.records(&all, |_| None, &mut Vec::new()).unwrap_err().to_string(),
+        view.records(&all, |_| None, &mut Default::default())
+            .unwrap_err()
+            .to_string(),
         compaction.expect("it stops").to_string(),
     ] {
         assert!(error.contains("has changed on disk"), "{error}");

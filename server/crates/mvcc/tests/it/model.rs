@@ -180,9 +180,10 @@ fn check_query(view: &View, model: &Model, query: &RangeQuery) {
         (result, expected) => (result.unwrap(), expected.unwrap()),
     };
     let (result, (pairs, count, more)) = result;
+    let lease_of = |key: &[u8]| view.get(key, None).expect("readable")?.lease;
+    assert_eq!(view.range_with_leases(query, &lease_of).unwrap(), result, "{query:?}");
     if query.is_list() {
-        let mut buffer = Vec::new();
-        let lease_of = |key: &[u8]| view.get(key, None).expect("readable")?.lease;
+        let mut buffer = Default::default();
         let list = view.records(query, lease_of, &mut buffer).expect("readable");
         let records = result.pairs.iter().map(|pair| &pair.record()[..]);
         assert!(list.records.iter().copied().eq(records), "{query:?}");

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use storage::Batch;
+use storage::page::{KEY_SIZE_MAX, VALUE_SIZE_MAX};
 
 use super::records::stored_name;
 use super::{Auth, AuthChange, ROOT, Role, User};
@@ -15,7 +16,20 @@ use crate::schema;
 /// The bcrypt cost for plain-text passwords, which etcd before 3.5 writes to the log.
 const LEGACY_COST: u32 = 10;
 
+/// Bounds the tags and lengths around one role of a user, or one permission of a role.
+const GRANT_OVERHEAD_BYTES: usize = 32;
+/// The grants share their record with a name and a password hash, which come from one log entry of at most 64 MiB.
+const GRANTS_BYTES_MAX: usize = VALUE_SIZE_MAX - (65 << 20);
+
 impl Auth {
+    /// Succeeds if the database can store a user or a role with this name.
+    pub fn check_name(name: &str) -> Result<(), RequestError> {
+        if stored_name(name).len() > KEY_SIZE_MAX {
+            return Err(RequestError::NameTooLong);
+        }
+        Ok(())
+    }
+
     /// Authenticates a user. `index` is the index of the request's entry and becomes part of the token.
     pub(crate) fn authenticate(&self, user: String, token: String, index: u64) -> Result<AuthChange, RequestError> {
         if !self.enabled {
@@ -63,6 +77,7 @@ impl Auth {
                 if name.is_empty() {
                     return Err(RequestError::UserEmpty);
                 }
+                Auth::check_name(&name)?;
                 if self.users.contains_key(&name) {
                     return Err(RequestError::UserExists);
                 }
@@ -103,6 +118,7 @@ impl Auth {
                 if name.is_empty() {
                     return Err(RequestError::RoleEmpty);
                 }
+                Auth::check_name(&name)?;
                 if self.roles.contains_key(&name) {
                     return Err(RequestError::RoleExists);
                 }
@@ -147,6 +163,7 @@ impl Auth {
         let Err(index) = user.roles.binary_search(&role) else {
             return Ok(());
         };
+        check_grants(user.roles.iter().chain([&role]).map(String::len))?;
         let mut roles = user.roles.clone();
         roles.insert(index, role);
         let user = User::new(user.hash.clone(), user.no_password, roles);
@@ -193,6 +210,10 @@ impl Auth {
         if !permission.is_valid() {
             return Err(RequestError::InvalidAuthMgmt);
         }
+        let granted = &self.roles.get(role).ok_or(RequestError::RoleNotFound)?.permissions;
+        let with_new = granted.iter().chain([&permission]);
+        check_grants(with_new.map(|grant| grant.key.len() + grant.range_end.len()))?;
+
         // Copy the keys, because slices would keep the whole buffer of the log entry in memory.
         let permission = Permission {
             kind: permission.kind,
@@ -245,6 +266,14 @@ impl Auth {
     }
 }
 
+/// Succeeds if grants of these sizes fit into one record.
+fn check_grants(sizes: impl Iterator<Item = usize>) -> Result<(), RequestError> {
+    if sizes.map(|size| size + GRANT_OVERHEAD_BYTES).sum::<usize>() > GRANTS_BYTES_MAX {
+        return Err(RequestError::GrantsTooLarge);
+    }
+    Ok(())
+}
+
 /// A new password to store.
 #[derive(Clone, PartialEq, Eq)]
 pub enum NewPassword {
@@ -275,5 +304,17 @@ impl NewPassword {
                 Ok(hash.format_for_version(bcrypt::Version::TwoA).into())
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn grants_beyond_the_size_of_a_record_are_refused() {
+        let of_one_mebibyte = |count| check_grants(std::iter::repeat_n(1 << 20, count));
+        assert_eq!(of_one_mebibyte(1_900), Ok(()));
+        assert_eq!(of_one_mebibyte(2_048), Err(RequestError::GrantsTooLarge));
     }
 }

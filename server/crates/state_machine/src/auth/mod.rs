@@ -26,6 +26,8 @@ pub use transfer::AuthRecords;
 pub const ROOT: &str = "root";
 /// Marks a request that a member makes as root. etcd accepts any revision that is not older than its own.
 pub(crate) const MEMBER_AUTH_REVISION: u64 = u64::MAX;
+/// Marks a request whose credentials no change of users can outdate. Its permissions are still checked when it is applied.
+pub const ANY_AUTH_REVISION: u64 = MEMBER_AUTH_REVISION - 1;
 
 /// Users, roles, and whether authorization is enabled.
 #[derive(Debug, Clone)]
@@ -42,11 +44,19 @@ pub struct Auth {
     loaded_revision: u64,
 }
 
-/// See [`Auth::version`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AuthVersion {
-    revision: u64,
+/// All that decides about the requests of one user. Two values are equal if no change has concerned that user.
+#[derive(Debug, Clone)]
+pub struct Grants {
     enabled: bool,
+    user: Option<Arc<User>>,
+}
+
+impl PartialEq for Grants {
+    fn eq(&self, other: &Grants) -> bool {
+        // A user that is shared is replaced, and not changed in place.
+        let address = |grants: &Grants| grants.user.as_ref().map(Arc::as_ptr);
+        self.enabled == other.enabled && address(self) == address(other)
+    }
 }
 
 /// A user.
@@ -148,12 +158,11 @@ impl Auth {
         self.revision
     }
 
-    /// Differs between two states of a cluster if their permissions may differ. The revision alone does not, because
-    /// enabling authentication keeps it.
-    pub fn version(&self) -> AuthVersion {
-        AuthVersion {
-            revision: self.revision,
+    /// The grants of a user; `None` is an anonymous caller.
+    pub fn grants(&self, user: Option<&str>) -> Grants {
+        Grants {
             enabled: self.enabled,
+            user: user.and_then(|name| self.users.get(name)).cloned(),
         }
     }
 

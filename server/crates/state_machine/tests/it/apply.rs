@@ -9,9 +9,9 @@ use prost::Message;
 use proto::etcdserverpb::compare::TargetUnion::{self, CreateRevision, ModRevision, Value, Version};
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{
-    AlarmRequest, AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, Compare,
-    DeleteRangeRequest, InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, PutRequest, RangeRequest,
-    RequestHeader, RequestOp, TxnRequest,
+    AlarmRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest, AuthUserAddRequest,
+    AuthUserGrantRoleRequest, Compare, DeleteRangeRequest, InternalRaftRequest, LeaseCheckpoint,
+    LeaseCheckpointRequest, PutRequest, RangeRequest, RequestHeader, RequestOp, TxnRequest,
 };
 use proto::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use state_machine::{
@@ -832,6 +832,53 @@ fn plaintext_password_is_hashed_on_apply() {
     assert!(hash(&one).starts_with("$2a$10$"), "{}", hash(&one));
     assert_eq!(hash(&one), hash(&other));
     assert!(bcrypt::verify("pw", &hash(&one)).expect("a hash"));
+}
+
+fn role_add(name: &str) -> InternalRaftRequest {
+    InternalRaftRequest {
+        auth_role_add: Some(AuthRoleAddRequest { name: name.to_owned() }),
+        ..Default::default()
+    }
+}
+
+/// Up to 0.6.0 such an entry reached the log, and stopped every member at each start.
+#[test]
+fn entry_with_a_name_that_cannot_be_stored_has_no_effect() {
+    let mut fixture = Fixture::new();
+    let name = "n".repeat(32_769);
+    for request in [user_add(&name, "pw"), role_add(&name)] {
+        assert_eq!(fixture.apply(request).result, Err(RequestError::NameTooLong));
+    }
+    fixture.commit_and_reopen();
+    assert_eq!(fixture.machine.auth().revision(), 1);
+}
+
+#[test]
+fn grants_differ_only_for_the_users_that_a_change_concerns() {
+    let mut fixture = Fixture::new();
+    let grant_role = InternalRaftRequest {
+        auth_user_grant_role: Some(AuthUserGrantRoleRequest {
+            user: "a".to_owned(),
+            role: "r".to_owned(),
+        }),
+        ..Default::default()
+    };
+    let delete_role = InternalRaftRequest {
+        auth_role_delete: Some(AuthRoleDeleteRequest { role: "r".to_owned() }),
+        ..Default::default()
+    };
+    for (request, expected) in [
+        (user_add("a", "pw"), [true, false, false]),
+        (user_add("b", "pw"), [false, true, false]),
+        (role_add("r"), [false, false, false]),
+        (grant_role, [true, false, false]),
+        (delete_role, [true, false, false]),
+    ] {
+        let before = fixture.machine.auth();
+        assert_eq!(fixture.apply(request).result, Ok(CommandResult::Done));
+        let has_changed = |user| before.grants(user) != fixture.machine.auth().grants(user);
+        assert_eq!([Some("a"), Some("b"), None].map(has_changed), expected);
+    }
 }
 
 /// [AU-15], [AU-16], [AU-17], [A10]: a user who had the permission when the request was received may have lost it by
