@@ -120,7 +120,7 @@ impl Node {
             has_v2_requests,
         };
         let apply_threads = wiring.apply_threads(applied, store, checkpoint, inboxes.apply, &transport, &copy_marker);
-        let raft_threads = wiring.raft_threads(consensus, inboxes.raft, &transport, runtime)?;
+        let raft_threads = wiring.raft_threads(consensus, inboxes.raft, &transport, &apply_threads.apply, runtime)?;
         let has_served = members
             .get(identity.member)
             .is_some_and(|own| !own.client_urls.is_empty());

@@ -514,10 +514,8 @@ async fn serve_connection<S, H, R, B>(
         tokio::select! {
             ended = connection.as_mut() => {
                 ended?;
-                tokio::select! {
-                    () = upgrade.join() => return Ok(()),
-                    () = stopped(&mut stop) => return Ok(()),
-                }
+                upgrade.join(stopped(&mut stop)).await;
+                return Ok(());
             }
             () = stopped(&mut stop) => {}
             () = half_close.wait_for_eof() => {}

@@ -55,6 +55,7 @@ pub(crate) use remote_address::{RemoteAddress, remote_address};
 pub(crate) use request_body::RequestBody;
 pub(crate) use serve::{HttpPolicy, Protocols, serve, serve_metrics};
 pub(crate) use tls::{Tls, load_trusted_cas, self_signed};
+pub(crate) use upgrade::UpgradeTask;
 
 /// The error type of request and response bodies.
 pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;

@@ -38,7 +38,7 @@ use crate::sys::read_pool::ReadPools;
 use crate::sys::{clock, memory, random};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::trace::UncommittedBatches;
-use crate::threads::apply_thread::{ApplyChannels, ApplyThread, ApplyThreadInit};
+use crate::threads::apply_thread::{Applier, ApplyChannels, ApplyThread, ApplyThreadInit};
 use crate::threads::checkpoints::checkpoints;
 use crate::threads::commit_thread::CommitThread;
 use crate::threads::compaction_thread::CompactionThread;
@@ -238,7 +238,6 @@ impl<'c> Wiring<'c> {
         let channels = ApplyChannels {
             transport: transport.clone(),
             failure: self.failure.clone(),
-            inbox,
             raft: self.raft.clone(),
             jobs,
             outcomes: outcomes_inbox,
@@ -271,7 +270,7 @@ impl<'c> Wiring<'c> {
             slow_apply: config.warning_apply_duration,
         };
         ApplyThreads {
-            apply: ApplyThread::new(init, channels),
+            apply: ApplyThread::new(Applier::new(init, channels), inbox),
             compaction: compaction_thread,
             commit: commit_thread,
             checkpoint: checkpoint_thread,
@@ -284,6 +283,7 @@ impl<'c> Wiring<'c> {
         consensus: Consensus,
         inbox: RaftReceiver,
         transport: &Transport,
+        apply: &ApplyThread,
         runtime: Runtime,
     ) -> Result<RaftThreads, StartError> {
         let mut next_context = self.first_request_id;
@@ -322,7 +322,8 @@ impl<'c> Wiring<'c> {
             applied: 0,
             started: clock::monotonic(),
         };
-        let (raft, standby) = raft_threads(driver, runtime).map_err(cannot_start_thread)?;
+        let inline = apply.inline(self.apply.clone());
+        let (raft, standby) = raft_threads(driver, inline, runtime).map_err(cannot_start_thread)?;
         Ok(RaftThreads {
             standby,
             raft,

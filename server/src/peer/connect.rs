@@ -203,7 +203,7 @@ where
         .await
         .map_err(|error| error.to_string())?;
     runtime.spawn(async move {
-        if let Err(error) = connection.await {
+        if let Err(error) = connection.with_upgrades().await {
             tracing::debug!(%error, "a connection to another member failed");
         }
     });

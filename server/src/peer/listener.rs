@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use consensus::{Envelope, EnvelopeKind, NodeId};
 use futures_util::FutureExt as _;
-use http::header::{ALLOW, CONNECTION, CONTENT_TYPE};
+use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, UPGRADE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Body;
@@ -16,7 +16,7 @@ use member::IncomingSnapshot;
 use state_machine::version_numbers;
 use storage::wal;
 
-use super::streams::{self, StreamKind};
+use super::streams::{STREAM_PROTOCOL, StreamKind, StreamWriter};
 use super::transport::{Transport, TransportState};
 use super::{
     BoxBody, BoxError, CLUSTER_ID, CLUSTER_ID_MISMATCH, MIN_CLUSTER_VERSION, ORIGIN, PEER_URLS, RAFT_TO, SERVER_FROM,
@@ -24,8 +24,8 @@ use super::{
 };
 use crate::config::ETCD_VERSION;
 use crate::http::{
-    ConnectionMonitor, HalfClose, ListenerConfig, Remote, RequestBody, accept_all, foreign_origin, plain_error,
-    redirect,
+    ConnectionMonitor, HalfClose, ListenerConfig, Remote, RequestBody, UpgradeTask, accept_all, foreign_origin,
+    plain_error, redirect,
 };
 use crate::sys::clock;
 use crate::telemetry::logging::format_size;
@@ -69,7 +69,7 @@ pub(crate) async fn serve(listener_config: ListenerConfig, transport: Transport,
     accept_all(listener_config, shutdown, handle, None, None).await;
 }
 
-async fn route(transport: Transport, request: Request<RequestBody>) -> Response<BoxBody> {
+async fn route(transport: Transport, mut request: Request<RequestBody>) -> Response<BoxBody> {
     let shared = &transport.shared;
     // Only browsers send this header, and no web page has any business with the peer protocol.
     if request.headers().contains_key(http::header::ORIGIN) {
@@ -94,7 +94,7 @@ async fn route(transport: Transport, request: Request<RequestBody>) -> Response<
     }
     let mut response = match check_compatibility(&transport, request.headers()) {
         Err(why) => error_response(StatusCode::PRECONDITION_FAILED, &why),
-        Ok(()) if is_get => handle_stream(&transport, &request),
+        Ok(()) if is_get => handle_stream(&transport, &mut request),
         Ok(()) => {
             register_remote(&transport, request.headers());
             match path {
@@ -177,7 +177,7 @@ fn register_remote(transport: &Transport, headers: &HeaderMap) {
     }
 }
 
-fn handle_stream(transport: &Transport, request: &Request<RequestBody>) -> Response<BoxBody> {
+fn handle_stream(transport: &Transport, request: &mut Request<RequestBody>) -> Response<BoxBody> {
     let shared = &transport.shared;
     let path = request.uri().path();
     let known = [StreamKind::Appends, StreamKind::Messages];
@@ -213,7 +213,19 @@ fn handle_stream(transport: &Transport, request: &Request<RequestBody>) -> Respo
         monitor.identify(Remote::Peer(peer.segments.clone()));
     }
     let distrust = request.extensions().get().cloned().unwrap_or_default();
-    Response::new(streams::write(shared, &peer, kind, distrust))
+    let writer = StreamWriter::new(shared, &peer, kind, distrust);
+    let wants_upgrade = header_value(request.headers(), UPGRADE.as_str()) == Some(STREAM_PROTOCOL);
+    let (Some(task), true) = (request.extensions().get::<UpgradeTask>().cloned(), wants_upgrade) else {
+        return Response::new(writer.into_body());
+    };
+
+    task.spawn(writer.write_upgraded(hyper::upgrade::on(request)));
+    Response::builder()
+        .status(StatusCode::SWITCHING_PROTOCOLS)
+        .header(CONNECTION, "upgrade")
+        .header(UPGRADE, STREAM_PROTOCOL)
+        .body(full_body(Bytes::new()))
+        .expect("the headers are valid")
 }
 
 async fn handle_message(shared: &TransportState, request: Request<RequestBody>) -> Response<BoxBody> {

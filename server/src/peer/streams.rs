@@ -1,6 +1,10 @@
 //! The two streams between members. The member that receives the messages opens a stream, and the member that sends
 //! them writes to the response body.
+//!
+//! Between Holdfast members the connection is upgraded instead, and carries the same bytes without chunks. That saves each
+//! message its way through hyper's tasks and channels. etcd ignores the request for the upgrade.
 
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -10,13 +14,16 @@ use consensus::{
     write_length_prefixed, write_length_prefixed_heartbeat,
 };
 use futures_util::stream;
-use http::header::HOST;
+use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
+use hyper::upgrade::{OnUpgrade, Upgraded};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::connect::{DialError, DialFailure, authority};
@@ -30,6 +37,10 @@ use crate::config::ETCD_VERSION;
 use crate::http::Distrust;
 use crate::telemetry::metrics::Counter;
 
+/// The value of the header `Upgrade`.
+pub(super) const STREAM_PROTOCOL: &str = "holdfast-raft";
+/// The buffer of an upgraded stream grows by this much if less than a quarter of it is free. Entries share the buffer.
+const READ_BYTES: usize = 64 << 10;
 /// Maximum number of messages queued for a stream; etcd's value.
 const QUEUE_LEN_MAX: usize = 4096;
 /// Maximum bytes of messages written in one batch.
@@ -120,33 +131,59 @@ impl OutboundStream {
     }
 }
 
-/// The body of a stream that `peer` opened. It ends when the stream is replaced or fails.
-pub(super) fn write(shared: &TransportState, peer: &Arc<Peer>, kind: StreamKind, distrust: Distrust) -> BoxBody {
-    let messages = peer.outbound(kind).attach();
-    let writer = StreamWriter {
-        kind,
-        appends: AppendWriter::default(),
-        messages,
-        distrust,
-        sent_bytes: shared.metrics().sent_bytes(peer.id),
-    };
-    let frames = stream::unfold(writer, async |mut writer| {
-        let bytes = writer.next().await?;
-        writer.sent_bytes.inc_by(bytes.len() as u64);
-        Some((Ok::<_, BoxError>(hyper::body::Frame::data(bytes)), writer))
-    });
-    StreamBody::new(frames).boxed_unsync()
-}
-
-struct StreamWriter {
+/// Encodes the messages of a stream that a peer has opened. It ends when the stream is replaced or fails.
+pub(super) struct StreamWriter {
     kind: StreamKind,
     appends: AppendWriter,
     messages: Receiver<Envelope>,
     distrust: Distrust,
     sent_bytes: Counter,
+    /// Postponing a timer is cheaper than a new one for each message.
+    heartbeat: Pin<Box<Sleep>>,
 }
 
 impl StreamWriter {
+    pub(super) fn new(shared: &TransportState, peer: &Peer, kind: StreamKind, distrust: Distrust) -> StreamWriter {
+        StreamWriter {
+            kind,
+            appends: AppendWriter::default(),
+            messages: peer.outbound(kind).attach(),
+            distrust,
+            sent_bytes: shared.metrics().sent_bytes(peer.id),
+            heartbeat: Box::pin(sleep(HEARTBEAT_INTERVAL)),
+        }
+    }
+
+    pub(super) fn into_body(self) -> BoxBody {
+        let frames = stream::unfold(self, async |mut writer| {
+            let frame = hyper::body::Frame::data(writer.next().await?);
+            Some((Ok::<_, BoxError>(frame), writer))
+        });
+        StreamBody::new(frames).boxed_unsync()
+    }
+
+    pub(super) async fn write_upgraded(mut self, upgrade: OnUpgrade) {
+        let written = async {
+            let (mut socket, mut input) = (TokioIo::new(upgrade.await?), [0]);
+            loop {
+                // The peer sends nothing, so a read ends only with the connection.
+                let next = tokio::select! {
+                    biased;
+                    next = self.next() => next,
+                    _ = socket.read(&mut input) => None,
+                };
+                let Some(bytes) = next else {
+                    return Ok::<(), BoxError>(socket.shutdown().await?);
+                };
+                socket.write_all(&bytes).await?;
+                socket.flush().await?;
+            }
+        };
+        if let Err(error) = written.await {
+            tracing::debug!(%error, "a stream to another member failed");
+        }
+    }
+
     /// Returns the encoded queued messages, or a heartbeat if the stream is idle. Returns `None` once the queue is
     /// closed.
     async fn next(&mut self) -> Option<Bytes> {
@@ -155,10 +192,11 @@ impl StreamWriter {
             self.messages.close();
         }
         let mut out = BytesMut::new();
-        match tokio::time::timeout(HEARTBEAT_INTERVAL, self.messages.recv()).await {
-            Ok(None) => return None,
-            Ok(first) => {
-                let mut next = first;
+        self.heartbeat.as_mut().reset(Instant::now() + HEARTBEAT_INTERVAL);
+        tokio::select! {
+            biased;
+            first = self.messages.recv() => {
+                let mut next = Some(first?);
                 while let Some(envelope) = next {
                     match self.kind {
                         StreamKind::Appends => self.appends.write(&envelope, &mut out),
@@ -171,11 +209,12 @@ impl StreamWriter {
                     };
                 }
             }
-            Err(_) => match self.kind {
+            () = &mut self.heartbeat => match self.kind {
                 StreamKind::Appends => AppendWriter::write_heartbeat(&mut out),
                 StreamKind::Messages => write_length_prefixed_heartbeat(&mut out),
             },
         }
+        self.sent_bytes.inc_by(out.len() as u64);
         Some(out.freeze())
     }
 }
@@ -207,11 +246,11 @@ pub(super) async fn read(shared: Arc<TransportState>, peer: Arc<Peer>, kind: Str
         }
         pause = next_backoff(reason, pause);
         let ended = match dialed {
-            Ok(body) => {
+            Ok(source) => {
                 peer.url_health.record_success(&url);
                 last_warning.clear();
                 let (state, from) = (shared.clone(), peer.clone());
-                let receiving = async move { receive_messages(&state, &from, kind, body).await };
+                let receiving = async move { receive_messages(&state, &from, kind, source).await };
                 let ended = AbortOnDropHandle::new(shared.stream_runtime.spawn(receiving)).await;
                 ended.unwrap_or_else(|error| error.to_string())
             }
@@ -263,11 +302,13 @@ async fn dial(
     kind: StreamKind,
     url: &str,
     mut connection: SendRequest<BoxBody>,
-) -> Result<Incoming, DialError> {
+) -> Result<StreamSource, DialError> {
     let settings = &shared.settings;
     let path = format!("{}{}", kind.path(), settings.id);
     let request = with_raft_headers(shared, Request::get(path), url)
         .header(RAFT_TO, peer.id.to_string())
+        .header(CONNECTION, "upgrade")
+        .header(UPGRADE, STREAM_PROTOCOL)
         .body(full_body(Bytes::new()))
         .map_err(|error| error.to_string())?;
     let result = tokio::time::timeout(READ_TIMEOUT, connection.send_request(request)).await;
@@ -275,14 +316,19 @@ async fn dial(
 
     // The log messages are etcd's. Bitnami's startup script waits for one of them.
     match response.status() {
-        StatusCode::OK => {
+        status @ (StatusCode::OK | StatusCode::SWITCHING_PROTOCOLS) => {
             tracing::info!(
                 "stream-reader-type" = kind.name(),
                 "local-member-id" = %settings.id,
                 "remote-peer-id" = %peer.id,
                 "established TCP streaming connection with remote peer"
             );
-            Ok(response.into_body())
+            if status == StatusCode::OK {
+                return Ok(StreamSource::Body(response.into_body()));
+            }
+            Ok(StreamSource::Upgraded(TokioIo::new(
+                hyper::upgrade::on(response).await?,
+            )))
         }
         StatusCode::GONE => {
             shared.handler.report_removed();
@@ -336,23 +382,52 @@ pub(super) fn with_raft_headers(
         .header(PEER_URLS, settings.peer_urls.join(","))
 }
 
+enum StreamSource {
+    Body(Incoming),
+    Upgraded(TokioIo<Upgraded>),
+}
+
+impl StreamSource {
+    /// Appends the next bytes, and returns their number; 0 at the end of the stream.
+    async fn read(&mut self, received: &mut BytesMut) -> Result<usize, BoxError> {
+        match self {
+            StreamSource::Body(body) => {
+                let frame = body.frame().await.transpose()?;
+                let bytes = frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
+                received.extend_from_slice(&bytes);
+                Ok(bytes.len())
+            }
+            StreamSource::Upgraded(socket) => {
+                if received.capacity() - received.len() < READ_BYTES / 4 {
+                    received.reserve(READ_BYTES);
+                }
+                Ok(socket.read_buf(received).await?)
+            }
+        }
+    }
+}
+
 /// Handles all messages of a stream, and returns the reason why the stream ended.
-async fn receive_messages(shared: &TransportState, peer: &Peer, kind: StreamKind, mut body: Incoming) -> String {
+async fn receive_messages(shared: &TransportState, peer: &Peer, kind: StreamKind, mut source: StreamSource) -> String {
     if kind == StreamKind::Messages {
         shared.set_active(peer, true, "");
     }
     let mut appends = AppendReader::new(peer.id, shared.settings.id);
     let mut received = BytesMut::new();
     let received_bytes = shared.metrics().received_bytes(peer.id);
+    let mut timeout = pin!(sleep(READ_TIMEOUT));
     loop {
-        let bytes = match tokio::time::timeout(READ_TIMEOUT, body.frame()).await {
-            Err(_) => return READ_TIMED_OUT.to_owned(),
-            Ok(None) => return "the peer closed the stream".to_owned(),
-            Ok(Some(Err(error))) => return error.to_string(),
-            Ok(Some(Ok(frame))) => frame.into_data().unwrap_or_default(),
+        timeout.as_mut().reset(Instant::now() + READ_TIMEOUT);
+        let read = tokio::select! {
+            biased;
+            read = source.read(&mut received) => read,
+            () = &mut timeout => return READ_TIMED_OUT.to_owned(),
         };
-        received_bytes.inc_by(bytes.len() as u64);
-        received.extend_from_slice(&bytes);
+        match read {
+            Ok(0) => return "the peer closed the stream".to_owned(),
+            Ok(bytes) => received_bytes.inc_by(bytes as u64),
+            Err(error) => return error.to_string(),
+        };
         let mut envelopes = Vec::new();
         let invalid = loop {
             let read: Result<_, MalformedMessage> = match kind {

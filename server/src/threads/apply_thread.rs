@@ -9,7 +9,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use consensus::{Entry, SnapshotReceived};
@@ -46,10 +46,12 @@ use crate::threads::watch::WatchHub;
 use alarm_report::AlarmReport;
 use key_counts::KeyCounts;
 use member_changes::MemberChanges;
+pub(crate) use sharing::{ApplyThread, InlineApply, is_small_batch};
 
 mod alarm_report;
 mod key_counts;
 mod member_changes;
+mod sharing;
 
 /// Maximum number of entry batches that are applied before a new state is published and the responses are sent.
 const INPUT_BATCH_MAX: usize = 64;
@@ -59,7 +61,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// A caller that waits for a commit.
 type CommitWaiter = oneshot::Sender<Committed>;
 
-pub(crate) struct ApplyThread {
+/// The state of the thread.
+pub(crate) struct Applier {
     id: MemberId,
     apply_loop: ApplyLoop<CommitWaiter>,
     /// Directory of the database and of databases received in a leader's snapshot.
@@ -67,7 +70,6 @@ pub(crate) struct ApplyThread {
     /// Entries that take longer than this to apply are logged.
     slow_apply: Duration,
     started: Instant,
-    inbox: Receiver<ApplyInput>,
     raft: RaftSender,
     jobs: SyncSender<CommitJob>,
     outcomes: Receiver<Result<JobResult, storage::StorageError>>,
@@ -117,8 +119,6 @@ pub(crate) struct ApplyChannels {
     pub transport: Transport,
     /// Reports the removal of this member.
     pub failure: UnboundedSender<NodeFailure>,
-    /// Requests from other threads.
-    pub inbox: Receiver<ApplyInput>,
     /// The channel to `raft_thread`.
     pub raft: RaftSender,
     /// The channel to `commit_thread`, which takes one job at a time.
@@ -158,8 +158,8 @@ enum RunningJob {
     Defrag { moved_before: u64 },
 }
 
-impl ApplyThread {
-    pub(crate) fn new(init: ApplyThreadInit, channels: ApplyChannels) -> ApplyThread {
+impl Applier {
+    pub(crate) fn new(init: ApplyThreadInit, channels: ApplyChannels) -> Applier {
         let ApplyThreadInit {
             id,
             apply_loop,
@@ -170,13 +170,12 @@ impl ApplyThread {
         let metrics = channels.metrics;
         let last_reclaim = channels.space.last_reclaim.clone();
         let alarms = AlarmReport::new(apply_loop.machine().alarms(), metrics.clone());
-        ApplyThread {
+        Applier {
             id,
             apply_loop,
             snapshot_dir,
             slow_apply,
             started: clock::monotonic(),
-            inbox: channels.inbox,
             raft: channels.raft,
             jobs: channels.jobs,
             outcomes: channels.outcomes,
@@ -208,28 +207,19 @@ impl ApplyThread {
         clock::monotonic() - self.started
     }
 
-    /// Runs the thread's loop until the thread receives [`ApplyInput::Stop`].
-    pub(crate) fn run(mut self) -> Result<(), StateMachineError> {
+    fn prepare(&self) -> Result<(), StateMachineError> {
         self.space.budgets().measure(&self.views.load().view)?;
-        self.update_quota_guard()?;
-        loop {
-            let wait = self.next_wait();
-            match self.inbox.recv_timeout(wait) {
-                Ok(input) => {
-                    if !self.process_inputs(input)? {
-                        return self.stop();
-                    }
-                }
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return self.stop(),
-            }
-            self.finish_jobs()?;
-            self.notify_compaction_waiters();
-            self.compact()?;
-            self.checkpoints.poll(self.apply_loop.machine_mut());
-            self.start_job();
-            self.apply_backpressure()?;
-        }
+        Ok(self.update_quota_guard()?)
+    }
+
+    /// Follows each batch of inputs, and each timeout.
+    fn run_background_work(&mut self) -> Result<(), StateMachineError> {
+        self.finish_jobs()?;
+        self.notify_compaction_waiters();
+        self.compact()?;
+        self.checkpoints.poll(self.apply_loop.machine_mut());
+        self.start_job();
+        self.apply_backpressure()
     }
 
     fn next_wait(&mut self) -> Duration {
@@ -254,7 +244,11 @@ impl ApplyThread {
 
     /// Takes the queued inputs, applies them, publishes the state and responds. Returns false when the thread must
     /// stop.
-    fn process_inputs(&mut self, first: ApplyInput) -> Result<bool, StateMachineError> {
+    fn process_inputs(
+        &mut self,
+        first: ApplyInput,
+        mut queued: impl FnMut() -> Option<ApplyInput>,
+    ) -> Result<bool, StateMachineError> {
         let mut responses = Vec::new();
         let mut pings = Vec::new();
         let mut next = Some(first);
@@ -296,7 +290,7 @@ impl ApplyThread {
             }
             taken += 1;
             if keep_running && install.is_none() && taken < INPUT_BATCH_MAX {
-                next = self.inbox.try_recv().ok();
+                next = queued();
             }
         }
         if let Some(last) = last {

@@ -19,6 +19,7 @@ use crate::revision_log::stamp::Stamper;
 use crate::sys::clock;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::trace::{CommittedEntries, LoggedBatch, Trace, UncommittedBatches};
+use crate::threads::apply_thread::is_small_batch;
 use crate::threads::encoded_request::EncodedRequest;
 use crate::threads::failure::NodeFailure;
 use crate::threads::inputs::{ApplyInput, Proposal, RaftInput, ReadIndexSender};
@@ -94,6 +95,8 @@ pub(crate) struct PendingWork {
     /// The last reported verdict on the disk.
     disk_health: DiskHealth,
     has_sent: bool,
+    /// A batch that the raft thread may apply itself; see [`RaftDriver::pass_on_small_batch`].
+    small_batch: Option<CommittedEntries>,
 }
 
 impl RaftDriver {
@@ -123,6 +126,28 @@ impl RaftDriver {
     /// Whether messages were passed to the streams since the last call.
     pub(super) fn take_has_sent(&mut self) -> bool {
         std::mem::take(&mut self.pending.has_sent)
+    }
+
+    pub(super) fn small_batch(&self) -> Option<&[consensus::Entry]> {
+        Some(&self.pending.small_batch.as_ref()?.entries)
+    }
+
+    pub(super) fn take_small_batch(&mut self) -> Option<CommittedEntries> {
+        self.pending.small_batch.take()
+    }
+
+    /// Sends a small batch to `apply_thread`. Unless the caller takes that batch, this must precede every wait.
+    pub(super) fn pass_on_small_batch(&mut self) {
+        if let Some(committed) = self.take_small_batch() {
+            self.send_to_apply(ApplyInput::Entries(committed));
+        }
+    }
+
+    /// Keeps the order of the inputs.
+    fn send_to_apply(&mut self, input: ApplyInput) {
+        self.pass_on_small_batch();
+        // If `apply_thread` has stopped, it has reported the cause, and this thread is stopped next.
+        let _ = self.apply.send(input);
     }
 
     /// When [`RaftDriver::process_queued`] must be called, even without an input.
@@ -252,10 +277,7 @@ impl RaftDriver {
                 }
                 RaftInput::SaveSnapshot(snapshot) => self.raft.save_snapshot(snapshot),
                 RaftInput::AwaitLog(reply) => self.pending.awaiting_next.push(reply),
-                RaftInput::Ping(reply) => {
-                    // If `apply_thread` has stopped, it has already reported the cause, so a send error is ignored.
-                    let _ = self.apply.send(ApplyInput::Ping(reply));
-                }
+                RaftInput::Ping(reply) => self.send_to_apply(ApplyInput::Ping(reply)),
                 RaftInput::Stop => {
                     self.is_stopping = true;
                     return;
@@ -358,23 +380,18 @@ impl RaftDriver {
     }
 
     fn execute(&mut self, effect: Effect) {
-        // Send errors are ignored: if `apply_thread` has stopped, it has reported the cause, and this thread is stopped
-        // next.
         match effect {
             Effect::Send(envelopes) => {
                 self.pending.has_sent = true;
                 self.transport.send(envelopes);
             }
-            Effect::SendSnapshot(envelope) => {
-                let _ = self.apply.send(ApplyInput::SendSnapshot(envelope));
-            }
-            Effect::Apply(entries) => self.send_to_apply(entries),
+            Effect::SendSnapshot(envelope) => self.send_to_apply(ApplyInput::SendSnapshot(envelope)),
+            Effect::Apply(entries) => self.deliver(entries),
             Effect::ReadLog(read) => {
+                // If the reader has stopped, it has reported the cause.
                 let _ = self.log_reads.send(read);
             }
-            Effect::Install(received) => {
-                let _ = self.apply.send(ApplyInput::Install(received));
-            }
+            Effect::Install(received) => self.send_to_apply(ApplyInput::Install(received)),
             Effect::ReadIndexReady(readers, index) => {
                 for reader in readers {
                     // The caller may have stopped waiting, so a send error is ignored.
@@ -407,7 +424,7 @@ impl RaftDriver {
         self.requests.reject(id, reason);
     }
 
-    fn send_to_apply(&mut self, entries: Vec<consensus::Entry>) {
+    fn deliver(&mut self, entries: Vec<consensus::Entry>) {
         let Some(last) = entries.last() else {
             return;
         };
@@ -417,7 +434,11 @@ impl RaftDriver {
             at: clock::monotonic(),
             entries,
         };
-        let _ = self.apply.send(ApplyInput::Entries(committed));
+        if self.pending.small_batch.is_none() && is_small_batch(&committed.entries) {
+            self.pending.small_batch = Some(committed);
+        } else {
+            self.send_to_apply(ApplyInput::Entries(committed));
+        }
     }
 
     /// Publishes the status of consensus, and logs a change of the leader.

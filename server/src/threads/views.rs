@@ -156,7 +156,8 @@ impl Views {
             self.latest.store(Arc::new(state));
         } else {
             let auth = state.auth.clone();
-            self.grant_changes.announce(&auth, || self.latest.store(Arc::new(state)));
+            self.grant_changes
+                .announce(&auth, || self.latest.store(Arc::new(state)));
         }
         self.progress
             .send_if_modified(|before| replace(&mut before.applied, applied) != applied);

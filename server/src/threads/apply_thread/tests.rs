@@ -112,7 +112,6 @@ impl Fixture {
         let channels = ApplyChannels {
             transport,
             failure,
-            inbox: thread_inbox,
             raft: raft.clone(),
             jobs,
             outcomes: outcomes_inbox,
@@ -169,7 +168,7 @@ impl Fixture {
             slow_apply: config.warning_apply_duration,
         };
         Fixture {
-            thread: ApplyThread::new(init, channels),
+            thread: ApplyThread::new(Applier::new(init, channels), thread_inbox),
             commit: std::thread::spawn(move || commit_thread.run()),
             inbox,
             raft: raft_inbox,
