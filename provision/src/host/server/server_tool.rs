@@ -147,7 +147,7 @@ impl std::fmt::Debug for AuthRecords {
 #[derive(Clone, Debug)]
 pub(crate) struct RestoreOptions<'a> {
     pub(crate) snapshot: &'a Path,
-    /// False for the database file of a member.
+    /// False for the database file of a member. Of any other file only the hash is compared, so check the result.
     pub(crate) has_hash: bool,
     pub(crate) data_dir: &'a Path,
     pub(crate) wal_dir: Option<&'a Path>,
@@ -531,7 +531,11 @@ impl ServerTool {
             .args(["--initial-cluster", rebuild.initial_cluster])
             .args(["--initial-advertise-peer-urls", rebuild.advertised])
             .args(["--initial-cluster-token", rebuild.token])
-            .args((!rebuild.has_hash).then_some("--skip-hash-check"));
+            .arg(if rebuild.has_hash {
+                "--verified"
+            } else {
+                "--skip-hash-check"
+            });
         if let Some(wal_dir) = rebuild.wal_dir {
             child = child.arg("--wal-dir").arg(wal_dir);
         }

@@ -38,6 +38,8 @@ const REVISION_MAX: i64 = i64::MAX / 2;
 pub(super) struct RestorePlan {
     pub(super) snapshot: PathBuf,
     pub(super) hash_check: HashCheck,
+    /// Whether the caller has verified the backup's content, which is then only compared with its hash.
+    pub(super) is_verified: bool,
     pub(super) data_dir: PathBuf,
     pub(super) wal_dir: Option<PathBuf>,
     pub(super) identity: NodeIdentity,
@@ -217,7 +219,11 @@ impl TargetDirs {
 /// Verifies the whole backup: its hash, its pages, and everything that is read at startup. Returns the first revision
 /// of the new cluster.
 fn check_snapshot(disk: &dyn Disk, plan: &RestorePlan, snapshot: &SnapshotFile) -> Result<Revision, CommandError> {
-    let backup = Backup::read(disk, &plan.snapshot, snapshot, plan.hash_check)?;
+    let backup = if plan.is_verified {
+        Backup::read_verified(disk, &plan.snapshot, snapshot)?
+    } else {
+        Backup::read(disk, &plan.snapshot, snapshot, plan.hash_check)?
+    };
     let Some(RevisionBump { amount }) = plan.bump else {
         return Ok(backup.revision);
     };
@@ -235,11 +241,19 @@ fn check_snapshot(disk: &dyn Disk, plan: &RestorePlan, snapshot: &SnapshotFile) 
 /// A verified backup.
 struct Backup {
     committed: Committed,
-    /// The backup's current revision.
+    /// The backup's current revision; after [`Backup::read_verified`], that of its last record.
     revision: Revision,
 }
 
 impl Backup {
+    /// The hash shows that the file has not changed since its verification.
+    fn read_verified(disk: &dyn Disk, path: &Path, snapshot: &SnapshotFile) -> Result<Backup, CommandError> {
+        snapshot.check_hash()?;
+        let (committed, _lock) = open_read_only(disk, path)?;
+        let revision = mvcc::last_record_revision(&committed)?;
+        Ok(Backup { committed, revision })
+    }
+
     fn read(
         disk: &dyn Disk,
         path: &Path,
@@ -423,6 +437,7 @@ mod tests {
             client_urls: Vec::new(),
         };
         RestorePlan {
+            is_verified: false,
             users: None,
             snapshot: BACKUP.into(),
             hash_check: HashCheck::Required,

@@ -53,6 +53,9 @@ pub(super) struct Arguments {
     /// Take the users and roles from standard input, as `snapshot status --users` prints them; used by provision.
     #[arg(long, hide = true)]
     users: bool,
+    /// Compare only the hash, because the caller has verified the backup and will check the result; used by provision.
+    #[arg(long, hide = true, conflicts_with = "skip_hash_check")]
+    verified: bool,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = TextOrJson::Simple, value_name = "FORM")]
     write_out: TextOrJson,
@@ -133,6 +136,7 @@ fn plan(arguments: &Arguments) -> Result<RestorePlan, CommandError> {
         } else {
             HashCheck::Required
         },
+        is_verified: arguments.verified,
         data_dir: arguments.data_dir.clone().unwrap_or_else(default_dir),
         wal_dir: arguments.wal_dir.clone(),
         identity,
