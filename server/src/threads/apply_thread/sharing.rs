@@ -7,20 +7,18 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use consensus::{Entry, EntryKind};
-use prost::encoding::decode_key;
-use proto::etcdserverpb::{PutRequest, TxnRequest};
-use state_machine::StateMachineError;
+use mvcc::KeyRange;
+use state_machine::{Command, Operation, Request, StateMachineError};
 
 use super::Applier;
 use crate::sys::clock;
 use crate::telemetry::trace::CommittedEntries;
-use crate::threads::encoded_request::RaftRequestField;
 use crate::threads::inputs::ApplyInput;
 
 /// The limits of a batch that `raft` applies. A larger one is better applied beside the next write of the log.
 const SMALL_BATCH_ENTRIES: usize = 8;
 const SMALL_BATCH_BYTES: usize = 64 << 10;
-/// A batch that takes longer has read the disk, or many keys. `apply` then gets all batches for this many times as long.
+/// A batch that takes longer has read the disk. `apply` then gets all batches for this many times as long.
 const SLOW_BATCH: Duration = Duration::from_millis(2);
 const PAUSE_FACTOR: u32 = 100;
 /// `apply` is not woken for work that is due only this much earlier than it wakes anyway.
@@ -104,13 +102,32 @@ impl ApplyThread {
 
 /// Whether `raft` may apply these entries.
 pub(crate) fn is_small_batch(entries: &[Entry]) -> bool {
-    let is_write = |entry: &Entry| {
-        let field = decode_key(&mut &entry.data[..]).map(|(field, _)| field);
-        entry.kind == EntryKind::Normal && matches!(field, Ok(PutRequest::FIELD | TxnRequest::FIELD))
-    };
     entries.len() <= SMALL_BATCH_ENTRIES
         && entries.iter().map(|entry| entry.data.len()).sum::<usize>() <= SMALL_BATCH_BYTES
-        && entries.iter().all(is_write)
+        && entries.iter().all(writes_single_keys)
+}
+
+/// Whether the work of an entry is bounded by its size. A range may have millions of keys, and the log would wait for them.
+fn writes_single_keys(entry: &Entry) -> bool {
+    if entry.kind != EntryKind::Normal {
+        return false;
+    }
+
+    let is_single = |keys: &KeyRange| matches!(keys, KeyRange::Single(_));
+    let is_bounded = |operation: &Operation| match operation {
+        Operation::Put(_) => true,
+        Operation::Range(range) => is_single(&range.query.keys),
+        Operation::DeleteRange(delete) => is_single(&delete.keys),
+        Operation::Txn(_) => false,
+    };
+    match Command::decode(&entry.data).map(|command| command.request) {
+        Ok(Request::Put(_)) => true,
+        Ok(Request::Txn(txn)) => {
+            txn.compares.iter().all(|compare| is_single(&compare.keys))
+                && txn.success.iter().chain(&txn.failure).all(is_bounded)
+        }
+        _ => false,
+    }
 }
 
 impl InlineApply {
@@ -156,6 +173,38 @@ impl ApplyTurn<'_> {
             now + took * PAUSE_FACTOR
         } else {
             now
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use consensus::{Index, Term};
+    use proto::etcdserverpb::{DeleteRangeRequest, RequestHeader, RequestOp, TxnRequest, request_op};
+
+    use super::*;
+    use crate::threads::encoded_request::EncodedRequest;
+
+    #[test]
+    fn transaction_with_a_range_of_keys_is_left_to_the_apply_thread() {
+        for (range_end, expected) in [("", true), ("z", false)] {
+            let delete = DeleteRangeRequest {
+                key: "a".into(),
+                range_end: range_end.into(),
+                ..Default::default()
+            };
+            let request = Some(request_op::Request::RequestDeleteRange(delete));
+            let txn = TxnRequest {
+                failure: vec![RequestOp { request }],
+                ..Default::default()
+            };
+            let entry = Entry {
+                kind: EntryKind::Normal,
+                term: Term(1),
+                index: Index(1),
+                data: EncodedRequest::from(&txn).with_header(&RequestHeader::default()).into(),
+            };
+            assert_eq!(is_small_batch(&[entry]), expected);
         }
     }
 }
