@@ -25,6 +25,7 @@ pub mod member_dir;
 pub mod network;
 pub mod noncanonical;
 pub mod offline_tool;
+pub mod patroni;
 pub mod pki;
 pub mod ports;
 pub mod proxy;
