@@ -363,6 +363,46 @@ async fn progress_is_sent_only_when_all_watchers_are_synced(product: Product) {
 }
 test_both_products!(progress_is_sent_only_when_all_watchers_are_synced);
 
+/// [WA-17], [WA-19] The stream is on a follower, like those of kube-apiserver on two of three members.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn progress_follows_the_revision_for_a_while_after_a_request() {
+    let member = PRODUCTION.start(Product::Holdfast).await;
+    let client = member.client();
+    let notified = WatchCreateRequest {
+        progress_notify: true,
+        ..watch("a", "", 0)
+    };
+    let mut stream = WatchSession::open(&client, notified).await;
+    stream.created().await;
+    put(&client, "other", "v").await;
+    assert!(stream.is_silent(SILENCE).await, "nothing was requested");
+
+    // On a busy machine the feed can end before its first notification is due, so the request is repeated.
+    let mut is_followed = false;
+    while !is_followed {
+        stream.request_progress();
+        assert_eq!(stream.next().await.watch_id, -1);
+        let written = put(&client, "a", "v").await;
+        let mut response = stream.next().await;
+        while response.events.is_empty() {
+            assert!(revision(&response) < written, "{response:?}");
+            response = stream.next().await;
+        }
+        while let Some(progress) = stream.next_within(SILENCE).await {
+            assert_eq!((progress.watch_id, revision(&progress)), (-1, written));
+            is_followed = true;
+        }
+    }
+
+    // The feed has ended, and only the notification that it was waiting for is left.
+    let mut notifications = 0;
+    for _ in 0..3 {
+        put(&client, "other", "v").await;
+        notifications += usize::from(stream.next_within(SILENCE).await.is_some());
+    }
+    assert!(notifications < 3);
+}
+
 /// [WA-13]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stream_ends_when_member_stops() {

@@ -75,7 +75,7 @@ impl Watches {
         let new = NewWatcher {
             interest,
             start: from,
-            progress_notify: id == 0,
+            progress_notify: id != 2,
         };
         let mut stream = WatcherStream::open(self.all.clone());
         stream.add(0, new, view.revision());
@@ -138,12 +138,14 @@ impl Watches {
         if stream.unsynced_count() > 0 {
             *reading = Some((stream.catch_up(), view.clone()));
         }
-        let mark = if stream.wants_progress_notify() {
-            ProgressMark::Periodic
+        // The first watcher gets periodic notifications, the second follows the revision, and the third requests each one.
+        if id == 0 {
+            stream.mark(view.revision(), ProgressMark::Periodic);
+        } else if stream.can_follow_progress() {
+            stream.follow_progress();
         } else {
-            ProgressMark::Requested
-        };
-        stream.mark(view.revision(), mark);
+            stream.mark(view.revision(), ProgressMark::Requested);
+        }
         Ok(received.0)
     }
 }

@@ -230,7 +230,7 @@ flags! {
         SPACE_RETURN_DISK_SHARE: Number(1, 100) = "space-return-disk-share" "PERCENT" "20",
             "maximum share of the time spent on these commits";
         WATCH_PROGRESS_NOTIFY_INTERVAL: Interval = "watch-progress-notify-interval" "TIME" "10m",
-            "interval of progress notifications to idle watchers";
+            "interval of progress notifications to idle watchers", on_reload: Apply;
         GRPC_KEEPALIVE_INTERVAL: Time = "grpc-keepalive-interval" "TIME" "2h",
             "send a keepalive ping to connections idle this long; 0 disables";
         GRPC_KEEPALIVE_TIMEOUT: Time = "grpc-keepalive-timeout" "TIME" "20s",

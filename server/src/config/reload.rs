@@ -31,6 +31,8 @@ pub(crate) struct ReloadableSettings {
     pub(crate) prefix_budgets: Vec<PrefixBudget>,
     pub(crate) auto_compaction: AutoCompaction,
     pub(crate) log_level: LogLevel,
+    /// A watch stream keeps the interval with which it was opened.
+    pub(crate) progress_interval: Duration,
 }
 
 impl ReloadableSettings {
@@ -46,6 +48,7 @@ impl ReloadableSettings {
             prefix_budgets: config.prefix_budgets.clone(),
             auto_compaction: config.auto_compaction,
             log_level: config.log_level,
+            progress_interval: config.watch_progress_notify_interval,
         }
     }
 

@@ -67,8 +67,6 @@ pub(crate) struct MemberLimits {
     pub strict_reconfiguration: bool,
     /// How long followers wait for the leader before they start an election.
     pub election_timeout: Duration,
-    /// Interval of progress notifications to watchers that request them.
-    pub progress_interval: Duration,
 }
 
 /// The hash of the key-value history, for comparison between members.

@@ -55,7 +55,6 @@ pub(super) fn limits(config: &Config) -> MemberLimits {
         election_timeout: config.election_timeout,
         slow_request: config.warning_unary_request_duration,
         slow_apply: config.warning_apply_duration,
-        progress_interval: config.watch_progress_notify_interval,
     }
 }
 

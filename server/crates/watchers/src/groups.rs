@@ -54,8 +54,6 @@ struct StreamEntry {
     queue: Arc<DeliveryQueue>,
     /// For each watcher ID, the watcher's group and the revision under which it is listed in [`Group::members`].
     joined: HashMap<i64, (GroupId, Revision)>,
-    /// Progress marks, each of which is queued once all events up to its revision have been delivered.
-    marks: Vec<(Revision, ProgressMark)>,
 }
 
 type GroupId = usize;
@@ -69,7 +67,8 @@ pub(crate) struct Groups {
     by_interest: HashMap<Arc<WatchFilter>, GroupId>,
     by_key: KeyIndex,
     streams: HashMap<StreamId, StreamEntry>,
-    has_marks: bool,
+    /// Progress marks, each of which is queued once all events up to its revision have been delivered.
+    marks: BTreeMap<StreamId, Vec<(Revision, ProgressMark)>>,
     limits: Limits,
     /// Bytes of encoded events that queues or connections still hold.
     unsent: Arc<AtomicUsize>,
@@ -87,7 +86,7 @@ impl Groups {
             by_interest: HashMap::new(),
             by_key: KeyIndex::default(),
             streams: HashMap::new(),
-            has_marks: false,
+            marks: BTreeMap::new(),
             limits,
             unsent: Arc::default(),
             readers: Vec::new(),
@@ -105,13 +104,13 @@ impl Groups {
                     let opened = StreamEntry {
                         queue,
                         joined: HashMap::new(),
-                        marks: Vec::new(),
                     };
                     self.streams.insert(stream, opened);
                 }
                 Command::Close => {
                     self.leave_all(stream);
                     self.streams.remove(&stream);
+                    self.marks.remove(&stream);
                 }
                 Command::Join { id, interest, from } => self.join(stream, id, interest, from),
                 Command::Leave(id) => {
@@ -174,14 +173,15 @@ impl Groups {
 
     fn mark(&mut self, stream: StreamId, revision: Revision, mark: ProgressMark) {
         let delivered = self.revision;
-        let found = self.stream(stream);
         if revision <= delivered {
             let delivery = Delivery::Mark(delivered, mark);
-            let reader = found.queue.push(delivered.next(), delivery);
+            let reader = self.stream(stream).queue.push(delivered.next(), delivery);
             self.readers.extend(reader);
         } else {
-            found.marks.push((revision, mark));
-            self.has_marks = true;
+            // While the revision stands still, each progress request would leave one more mark that follows it.
+            let marks = self.marks.entry(stream).or_default();
+            marks.retain(|(_, earlier)| *earlier != ProgressMark::Followed || *earlier != mark);
+            marks.push((revision, mark));
         }
     }
 
@@ -199,7 +199,6 @@ impl Groups {
             }
         }
         self.revision = changed.revision;
-        self.deliver_marks();
     }
 
     /// Encodes the events of a revision for the groups that match them. Returns `None` if the encoded events exceed the
@@ -273,8 +272,6 @@ impl Groups {
         self.revision = to;
         let queues = self.streams.values().map(|stream| &stream.queue);
         self.readers.extend(queues.filter_map(|queue| queue.mark_lost(from)));
-        self.deliver_marks();
-        self.wake_readers();
     }
 
     pub(crate) fn stop(&mut self) {
@@ -283,18 +280,16 @@ impl Groups {
         self.wake_readers();
     }
 
-    fn deliver_marks(&mut self) {
-        if !self.has_marks {
-            return;
-        }
-        self.has_marks = false;
-        for stream in self.streams.values_mut() {
-            for (_, mark) in stream.marks.extract_if(.., |(at, _)| *at <= self.revision) {
+    /// Queues the marks whose revision has been delivered, without waking their readers.
+    pub(crate) fn deliver_marks(&mut self) {
+        self.marks.retain(|stream, marks| {
+            let queue = &self.streams[stream].queue;
+            for (_, mark) in marks.extract_if(.., |(at, _)| *at <= self.revision) {
                 let delivery = Delivery::Mark(self.revision, mark);
-                self.readers.extend(stream.queue.push(self.revision.next(), delivery));
+                self.readers.extend(queue.push(self.revision.next(), delivery));
             }
-            self.has_marks |= !stream.marks.is_empty();
-        }
+            !marks.is_empty()
+        });
     }
 
     /// Finds the groups that want an event.

@@ -42,6 +42,8 @@ pub enum ProgressMark {
     Requested,
     /// Idle watchers are due for a progress notification.
     Periodic,
+    /// The revision has moved, and the stream [follows it](crate::WatcherStream::follow_progress).
+    Followed,
 }
 
 /// The queue between the delivering thread and a stream.

@@ -75,6 +75,10 @@ pub struct WatcherStream {
     /// Deliveries up to this revision may still be addressed to watchers that have been cancelled.
     left_at: Revision,
     unsent: Option<PendingSend>,
+    /// The revision of the last notification about all watchers.
+    notified: Revision,
+    /// Whether no mark waits for the revision after `notified`.
+    can_follow: bool,
 }
 
 /// Responses that are still to be sent, because the sink became full before all watchers were served.
@@ -132,6 +136,8 @@ impl WatcherStream {
             progress_notify_count: 0,
             left_at: Revision(0),
             unsent: None,
+            notified: Revision(0),
+            can_follow: false,
         }
     }
 
@@ -214,6 +220,24 @@ impl WatcherStream {
         self.registry.mark(self.id, revision, mark);
     }
 
+    /// Whether [`WatcherStream::follow_progress`] may be called: once after each notification about all watchers.
+    ///
+    /// Each watcher must have asked for progress notifications. Other clients can expect one response to one request.
+    #[must_use]
+    pub fn can_follow_progress(&self) -> bool {
+        self.can_follow && self.all_want_progress()
+    }
+
+    /// Notifies all watchers again, as soon as the revision has moved since their last notification.
+    pub fn follow_progress(&mut self) {
+        self.can_follow = false;
+        self.mark(self.notified.next(), ProgressMark::Followed);
+    }
+
+    fn all_want_progress(&self) -> bool {
+        self.progress_notify_count == self.watchers.len()
+    }
+
     /// The next delivery, for [`WatcherStream::deliver`].
     pub fn poll_next(&self, context: &Context<'_>) -> Poll<Delivery> {
         self.queue.poll_next(context)
@@ -250,8 +274,11 @@ impl WatcherStream {
                 });
                 self.send_unsent(sink);
             }
-            Delivery::Mark(revision, ProgressMark::Requested) => {
-                self.respond_to_progress_request(revision, sink);
+            Delivery::Mark(revision, ProgressMark::Requested) => self.notify_all_watchers(revision, sink),
+            Delivery::Mark(revision, ProgressMark::Followed) => {
+                if revision > self.notified && self.all_want_progress() {
+                    self.notify_all_watchers(revision, sink);
+                }
             }
             Delivery::Mark(revision, ProgressMark::Periodic) => {
                 self.notify_idle_watchers(revision, sink);
@@ -314,12 +341,13 @@ impl WatcherStream {
         }
     }
 
-    /// Responds to a progress request as etcd does: sends one response for all watchers if all of them have reached
-    /// `revision`, and no response otherwise.
-    fn respond_to_progress_request(&self, revision: Revision, sink: &mut impl WatchSink) {
+    /// Sends one response for all watchers if all of them have reached `revision`, and no response otherwise, as etcd
+    /// does.
+    fn notify_all_watchers(&mut self, revision: Revision, sink: &mut impl WatchSink) {
         let all_synced = self.watchers.values().all(|watcher| watcher.has_reached(revision));
         if all_synced && !self.watchers.is_empty() {
             sink.send_progress(None, revision);
+            (self.notified, self.can_follow) = (revision, true);
         }
     }
 

@@ -53,6 +53,8 @@ struct Fixture {
     pending: Option<PendingDeliveries>,
     stream: WatcherStream,
     client: Recorder,
+    /// Whether new watchers ask for progress notifications.
+    progress_notify: bool,
 }
 
 fn interest(keys: KeyRange, previous: bool) -> WatchFilter {
@@ -76,6 +78,7 @@ impl Fixture {
             watchers,
             pending: None,
             client: Recorder::default(),
+            progress_notify: false,
         }
     }
 
@@ -87,7 +90,7 @@ impl Fixture {
         let new = NewWatcher {
             interest,
             start,
-            progress_notify: false,
+            progress_notify: self.progress_notify,
         };
         let revision = self.revision();
         self.stream.add(id, new, revision);
@@ -127,6 +130,8 @@ impl Fixture {
             let plan = self.stream.catch_up().plan(&view, usize::MAX);
             let step = plan.and_then(|plan| plan.read(|bytes| bytes)).expect("history");
             self.stream.apply_catch_up(step, &mut self.client);
+        } else if self.stream.can_follow_progress() {
+            self.stream.follow_progress();
         } else {
             return false;
         }
@@ -171,6 +176,28 @@ fn stream_operations_do_not_block_on_delivery() {
     fixture.add(1, interest(KeyRange::All, false), Revision(0));
     fixture.stream.mark(Revision(1), ProgressMark::Requested);
     assert!(fixture.stream.cancel(1));
+}
+
+/// [WA-17]
+#[test]
+fn progress_follows_the_revision_only_if_all_watchers_want_notifications() {
+    for (wanted, expected) in [([true, true], &[1, 1, 2, 4][..]), ([true, false], &[1, 1])] {
+        let mut fixture = Fixture::new(Limits::default());
+        for (id, progress_notify) in (0..).zip(wanted) {
+            fixture.progress_notify = progress_notify;
+            fixture.add(id, interest(KeyRange::Single(key(9)), false), Revision(0));
+        }
+        for _ in 0..2 {
+            fixture.stream.mark(Revision(1), ProgressMark::Requested);
+            fixture.run_until_idle();
+        }
+        for writes in [1, 0, 2] {
+            (0..writes).for_each(|_| fixture.put([0], 1));
+            fixture.run_until_idle();
+        }
+        let notified = fixture.client.progress.iter().map(|(_, revision)| revision.0);
+        assert_eq!(Vec::from_iter(notified), expected);
+    }
 }
 
 #[test]
@@ -425,6 +452,7 @@ proptest! {
     fn every_interleaving_delivers_each_event_once_and_in_order(
         actions in prop::collection::vec(action(), 0..100),
         queued in prop::sample::select(vec![1, 3, 100]),
+        progress_notify in any::<bool>(),
     ) {
         let mut fixture = Fixture::new(Limits {
             pending_bytes: 150_000,
@@ -433,6 +461,7 @@ proptest! {
             catch_up_bytes: 10_000,
             ..Limits::default()
         });
+        fixture.progress_notify = progress_notify;
         // For each watcher id: its filter, its first revision, and the number of responses before its creation.
         let mut live: BTreeMap<i64, (WatchFilter, Revision, usize)> = BTreeMap::new();
         for action in actions {

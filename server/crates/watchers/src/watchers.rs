@@ -211,10 +211,11 @@ impl Watchers {
                 }
             }
         }
-        groups.wake_readers();
         if let Some((from, to)) = pending.lost {
             groups.mark_lost(from, to);
         }
+        groups.deliver_marks();
+        groups.wake_readers();
         stats
     }
 

@@ -7,6 +7,7 @@
 mod frames;
 mod history;
 mod in_process;
+mod progress_feed;
 mod responses;
 mod session;
 

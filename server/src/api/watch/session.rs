@@ -19,6 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Request, Status};
 use watchers::{Delivery, NewWatcher, ProgressMark, WatchFilter, WatcherStream, is_empty_range};
 
+use super::progress_feed::ProgressFeed;
 use super::responses::{NO_WATCHER, ResponseWriter};
 use super::{frames, history};
 use crate::handle::caller::Caller;
@@ -62,6 +63,8 @@ pub(super) struct WatchSession {
     permit: MemoryPermit,
     /// Ticks whenever idle watchers are due for a progress notification.
     ticks: Interval,
+    /// Set by a progress request.
+    feed: Option<ProgressFeed>,
     owner: Owner,
     /// The memory of the stream, or the error that ends a stream that got none.
     memory: Result<Reservation, Status>,
@@ -73,7 +76,7 @@ impl WatchSession {
     pub(super) fn new(member: Arc<LocalMember>, head: Request<()>) -> WatchSession {
         let stream = member.watches.open();
         member.metrics().watch.streams.inc();
-        let ticks = jittered_interval(member.limits().progress_interval);
+        let ticks = jittered_interval(member.settings.borrow().progress_interval);
         let identity = member.identity();
         let owner = member.memory_owner(&Credentials::from_request(&head), remote_address(head.extensions()));
         let state = member.state();
@@ -91,6 +94,7 @@ impl WatchSession {
             step: None,
             permit: MemoryPermit::default(),
             ticks,
+            feed: None,
         }
     }
 
@@ -117,6 +121,7 @@ impl WatchSession {
             self.permit = MemoryPermit::default();
             let has_more = self.catch_up(context, sink)? || self.tick(context) || self.deliver_queued(context, sink)?;
             if !has_more {
+                self.follow_progress(context);
                 // An idle stream learns of a revocation too.
                 self.enforce_permissions(sink)?;
                 if let Some(grants) = &mut self.grants {
@@ -240,6 +245,19 @@ impl WatchSession {
         is_due
     }
 
+    /// Asks for the next notification of the feed, if its turn has come.
+    fn follow_progress(&mut self, context: &mut Context<'_>) {
+        let Some(feed) = &mut self.feed else {
+            return;
+        };
+        let now = Instant::now();
+        if feed.has_ended(now) {
+            self.feed = None;
+        } else if self.stream.can_follow_progress() && feed.take_turn(now, context) {
+            self.stream.follow_progress();
+        }
+    }
+
     fn mark(&self, mark: ProgressMark) {
         let revision = self.member.state().view.revision();
         self.stream.mark(revision, mark);
@@ -251,7 +269,10 @@ impl WatchSession {
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => self.create(&request, sink),
             Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id, String::new(), sink),
-            Some(RequestUnion::ProgressRequest(_)) => self.mark(ProgressMark::Requested),
+            Some(RequestUnion::ProgressRequest(_)) => {
+                self.mark(ProgressMark::Requested);
+                self.feed = Some(ProgressFeed::new(Instant::now()));
+            }
             None => {}
         }
         self.update_slow_metric();
