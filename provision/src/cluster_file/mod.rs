@@ -374,6 +374,11 @@ fn parse(path: &Path, text: &str) -> Result<ClusterFile, Vec<ConfigIssue>> {
     let complete = |(host, own): (&RawHost, &Settings)| {
         let address = &host.address.0;
         let mut settings = listeners::with_defaults(address, &shared.clone().merged(own), !raw.clients.is_empty());
+        let flag_key = |name: &str| format!("server.flags.{name}");
+        if let Some((name, value)) = clients::implied_flag(&raw.clients, |name| settings.get(&flag_key(name)).is_some())
+        {
+            settings.set(&flag_key(name), value);
+        }
         if raw.hosts.len() == 1 {
             listeners::keep_local_peer(address, &mut settings);
         }
@@ -668,6 +673,33 @@ mod tests {
 
     fn members(host: &HostEntry) -> Vec<String> {
         host.spec.cluster.listed().iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn kubernetes_brings_its_flag_unless_the_operator_sets_it() {
+        let name = "watch-progress-notify-interval";
+        let old_name = format!("experimental-{name}");
+        for (own, client, expected) in [
+            (String::new(), "kubernetes = true", Some((name, "5s"))),
+            (String::new(), "write = ['/web/']", None),
+            (format!("{name} = '1s'"), "kubernetes = true", Some((name, "1s"))),
+            (
+                format!("{old_name} = '1s'"),
+                "kubernetes = true",
+                Some((&old_name, "1s")),
+            ),
+        ] {
+            let text = format!("server.flags = {{ {own} }}\nclients = [{{ name = 'a', {client} }}]\n");
+            let cluster = format!("{text}hosts = [{{ name = 'db-1', address = '10.0.0.1' }}]");
+            let mut file = parse(&cluster).expect("valid");
+            for spec in [
+                crate::config::parse(&text, None).expect("valid"),
+                file.hosts.remove(0).spec,
+            ] {
+                let flags = spec.flags.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+                assert_eq!(Vec::from_iter(flags), Vec::from_iter(expected), "{text}");
+            }
+        }
     }
 
     #[test]

@@ -19,6 +19,9 @@ const VALIDITY_MIN: TimeSpan = TimeSpan::from_hours(24);
 /// The limit of a common name.
 const NAME_BYTES_MAX: usize = 64;
 const KUBERNETES_PREFIX: &str = "/registry/";
+/// The flag and the value that kubeadm gives etcd. With the default of ten minutes, the API server's watch of a quiet resource
+/// is compacted before its next notification, and must list the resource again after a reconnect.
+const KUBERNETES_FLAG: (&str, &str) = ("watch-progress-notify-interval", "5s");
 
 /// One application.
 #[derive(Clone, Debug, PartialEq, Deserialize, JsonSchema)]
@@ -32,7 +35,7 @@ pub(crate) struct ClientEntry {
     /// The prefixes that it may read, watch and write.
     #[serde(default)]
     pub(crate) write: Vec<String>,
-    /// Whether it is an API server of Kubernetes, which gets all permissions.
+    /// Whether it is an API server of Kubernetes, which gets all permissions and a progress notification every 5 s.
     #[serde(default)]
     pub(crate) kubernetes: bool,
     /// How long its certificate is valid; at least a day. By default `tls.validity` if that is set, and otherwise as long as the CA.
@@ -93,6 +96,17 @@ impl ClientEntry {
     pub(crate) fn validity(&self, tls: &Tls) -> TimeSpan {
         self.validity.unwrap_or(tls.application_validity.max(VALIDITY_MIN))
     }
+}
+
+/// The server flag and its value that `clients` need, unless the operator has set that flag.
+pub(crate) fn implied_flag(
+    clients: &[Spanned<ClientEntry>],
+    is_set: impl Fn(&str) -> bool,
+) -> Option<(&'static str, &'static str)> {
+    let (name, _) = KUBERNETES_FLAG;
+    let has_kubernetes = clients.iter().any(|client| client.get_ref().kubernetes);
+    let is_overridden = is_set(name) || is_set(&format!("experimental-{name}"));
+    (has_kubernetes && !is_overridden).then_some(KUBERNETES_FLAG)
 }
 
 /// Such a name is safe as a common name, a user and a directory.
@@ -158,6 +172,9 @@ pub(super) fn check_clients(raw: &RawSpec, spec: &mut Spec, validator: &mut Vali
         budgets.insert(prefix.to_owned(), size).is_none()
     }) {
         validator.reject(Some(span), message);
+    }
+    if let Some((name, value)) = implied_flag(clients, |name| spec.flags.contains_key(name)) {
+        spec.flags.insert(name.to_owned(), value.to_owned());
     }
     spec.clients = clients.iter().map(|table| table.get_ref().clone()).collect();
 }
