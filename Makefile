@@ -304,10 +304,10 @@ manual: binaries ## Regenerate the generated pages in docs/reference, and the sc
 KUBERNETES ?= $(shell head -n 1 tests/kubernetes/releases)
 
 .PHONY: bench-kubernetes
-bench-kubernetes: etcd-stable drivers release ## Compare CPU time with etcd's under the newest kube-apiserver
+bench-kubernetes: etcd-stable drivers release ## Compare reads through the newest kube-apiserver, and their CPU time, with etcd's
 	@tests/tools/build-kubernetes $(KUBERNETES)
 	HOLDFAST_BIN=$(abspath $(CARGO_TARGET_DIR)/release/holdfast) $(CARGO_TARGET_DIR)/debug/kubernetes \
-	    --releases $(KUBERNETES) --seconds 20 --compare 3
+	    --releases $(KUBERNETES) --seconds 10 --compare 3
 
 .PHONY: bench-all
 bench-all: bench ## Also benchmark failovers, large histories and a cluster with 16 GiB; takes hours, and 55 GB of disk

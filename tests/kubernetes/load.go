@@ -342,6 +342,7 @@ func main() {
 	seconds := flag.Int("seconds", 30, "how long")
 	workers := flag.Int("workers", 16, "writers")
 	seed := flag.Uint64("seed", 1, "random choices")
+	reads := flag.Bool("reads", false, "measure reads instead, as reads.go says")
 	flag.Parse()
 	config := &rest.Config{
 		Host: *server, BearerToken: *token, QPS: -1,
@@ -351,6 +352,10 @@ func main() {
 	if err := untilItServes(client); err != nil {
 		fmt.Fprintln(os.Stderr, "it does not serve:", err)
 		os.Exit(2)
+	}
+	if *reads {
+		measureReads(client, *seed)
+		return
 	}
 	maps := client.CoreV1().ConfigMaps(namespace)
 	ctx, stop := context.WithCancel(context.Background())

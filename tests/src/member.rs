@@ -123,6 +123,8 @@ macro_rules! test_both_products {
 #[derive(Debug)]
 pub struct Member {
     product: Product,
+    /// Replaces the product's program.
+    pub(crate) program: Option<PathBuf>,
     child: Option<Child>,
     dir: Option<MemberDir>,
     client_port: u16,
@@ -155,6 +157,7 @@ impl Member {
     pub(crate) fn new(product: Product, dir: MemberDir, security: Security, flags: &[impl ToString]) -> Member {
         Member {
             product,
+            program: None,
             child: None,
             log: dir.sibling_path("log"),
             dir: Some(dir),
@@ -228,7 +231,7 @@ impl Member {
             words.extend(["unshare", "--mount", "sh", "-c", script].map(OsString::from));
             words.push(meminfo.into());
         }
-        words.push(self.product.program().into());
+        words.push(self.program.clone().unwrap_or_else(|| self.product.program()).into());
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]);
         for (name, _) in std::env::vars_os() {
@@ -426,16 +429,7 @@ impl Member {
     /// # Panics
     /// If the member is not running.
     pub fn cpu_time(&self) -> Duration {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid())).expect("a running process has statistics");
-        // The process name in parentheses may contain spaces; user and system time are the 12th and 13th fields after
-        // it.
-        let fields: Vec<&str> = stat[stat.rfind(')').expect("name") + 2..].split(' ').collect();
-        let ticks: u64 = fields[11..13]
-            .iter()
-            .filter_map(|field| field.parse::<u64>().ok())
-            .sum();
-        let per_second = sysconf(SysconfVar::CLK_TCK).ok().flatten().expect("clock ticks") as u64;
-        Duration::from_nanos(ticks * (1_000_000_000 / per_second))
+        cpu_time(self.pid())
     }
 
     /// The member's resident memory in bytes, including mapped files.
@@ -583,6 +577,7 @@ impl Member {
     /// Selects the program for the next [`Member::launch`].
     pub fn set_product(&mut self, product: Product) {
         self.product = product;
+        self.program = None;
     }
 
     /// Sends a signal.
@@ -629,4 +624,22 @@ pub(crate) fn now() -> Instant {
 
 fn deadline(seconds: u64) -> Instant {
     now() + Duration::from_secs(seconds)
+}
+
+/// The CPU time that a process has used.
+///
+/// # Panics
+/// If the process is not running.
+#[must_use]
+pub fn cpu_time(pid: u32) -> Duration {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("a running process has statistics");
+    // The process name in parentheses may contain spaces; user and system time are the 12th and 13th fields after
+    // it.
+    let fields: Vec<&str> = stat[stat.rfind(')').expect("name") + 2..].split(' ').collect();
+    let ticks: u64 = fields[11..13]
+        .iter()
+        .filter_map(|field| field.parse::<u64>().ok())
+        .sum();
+    let per_second = sysconf(SysconfVar::CLK_TCK).ok().flatten().expect("clock ticks") as u64;
+    Duration::from_nanos(ticks * (1_000_000_000 / per_second))
 }

@@ -4,17 +4,16 @@
 //!     make job NAME=kubernetes-newest BUILD=debug
 //!     make bench-kubernetes
 //!
-//! With `--compare` no faults are injected: the same writes go to holdfast and to etcd in turn, and their CPU times are
-//! printed.
+//! With `--compare` no faults are injected, and [`reads`] measures holdfast and etcd in turn.
 //!
 //! `tests/tools/build-kubernetes` builds kube-apiserver and `tests/kubernetes/load.go`, which writes the objects and
 //! checks that nothing was lost and that each event was seen once.
 
+mod reads;
 mod runaway;
 
 use std::fs::{self, File};
-use std::io::Read as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 
@@ -27,9 +26,10 @@ use holdfast_tests::random;
 use holdfast_tests::tools::{EtcdVersion, checkout};
 
 const PLAINTEXT: Fixture = PRODUCTION.plaintext("the load generator starts kube-apiserver without certificates");
-const SINGLE: Fixture = PLAINTEXT.single_member("measures the cost without replication");
 
 const TOKEN: &str = "token-of-the-test";
+/// The API server compacts the revisions that are older than two such intervals.
+const SHORT_COMPACTION: &str = "5s";
 /// Lines of the apiserver's log that are printed after a failure.
 const LINES_SHOWN: usize = 30;
 /// The maximum time that the load program needs after its last write to verify all results.
@@ -50,7 +50,10 @@ struct Options {
     /// Random seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Print the CPU time that holdfast and etcd need for the same writes, over this many rounds
+    /// With --compare, the number of nodes whose writes accompany the reads
+    #[arg(long, default_value_t = 1000)]
+    nodes: u32,
+    /// Print the latency of reads and the CPU time with holdfast and with etcd, over this many rounds
     #[arg(long, value_name = "ROUNDS")]
     compare: Option<usize>,
 }
@@ -62,7 +65,7 @@ async fn main() -> ExitCode {
     let mut failed = false;
     if let Some(rounds) = options.compare {
         for release in &options.releases {
-            compare(release, rounds, &options).await;
+            reads::compare(release, rounds, &options).await;
         }
         return ExitCode::SUCCESS;
     }
@@ -87,7 +90,12 @@ async fn run(release: &str, members: usize, options: &Options) -> bool {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let urls: Vec<String> = cluster.members.iter().map(Member::url).collect();
     let port = free_port();
-    let (_server, mut load) = start(release, dir.path(), &urls, port, options, Stdio::inherit());
+    let _server = start_server(&programs(release), dir.path(), &urls.join(","), port, SHORT_COMPACTION);
+    let mut load = KillOnDrop(
+        load_command(release, port, options)
+            .spawn()
+            .expect("the program was built"),
+    );
     // kube-apiserver exits if it loses its store while it creates its first objects.
     runaway::wait_until_ready(port).await;
 
@@ -117,64 +125,19 @@ async fn run(release: &str, members: usize, options: &Options) -> bool {
     ended
 }
 
-/// Prints the CPU time of both stores for each write that was acknowledged to the same clients.
-#[expect(clippy::print_stdout, reason = "a program that reports")]
-async fn compare(release: &str, rounds: usize, options: &Options) {
-    println!("kube-apiserver {release}: CPU time of the store for each write of an object");
-    for round in 0..rounds {
-        let mut products = [Product::Holdfast, Product::Etcd(EtcdVersion::V3_7)];
-        // Alternate the order, so that background load does not always affect the same product.
-        products.rotate_left(round % 2);
-        for product in products {
-            let member = SINGLE.start(product).await;
-            let dir = tempfile::tempdir().expect("a temporary directory");
-            let (_server, load) = start(
-                release,
-                dir.path(),
-                &[member.url()],
-                free_port(),
-                options,
-                Stdio::piped(),
-            );
-            let before = member.cpu_time();
-            let stdout = load.output();
-            let took = member.cpu_time() - before;
-            let report: Report = serde_json::from_slice(&stdout).expect("the load prints what it did");
-            let each = took.as_secs_f64() * 1e6 / f64::from(report.acknowledged);
-            println!(
-                "{product:?}: {each:.0} us ({} writes, {} events)",
-                report.acknowledged, report.events
-            );
-        }
-    }
+fn programs(release: &str) -> PathBuf {
+    checkout().join("target/kubernetes").join(release)
 }
 
-/// The report that the load program prints.
-#[derive(serde::Deserialize)]
-struct Report {
-    acknowledged: u32,
-    events: u32,
-}
-
-/// Starts a kube-apiserver on this store, and the program that writes objects.
-fn start(
-    release: &str,
-    dir: &Path,
-    store: &[String],
-    port: u16,
-    options: &Options,
-    output: Stdio,
-) -> (KillOnDrop, KillOnDrop) {
-    let programs = checkout().join("target/kubernetes").join(release);
-    let server = start_server(&programs, dir, &store.join(","), port);
-    let load = Command::new(programs.join("load"))
+/// The client of the API server on this port.
+fn load_command(release: &str, port: u16, options: &Options) -> Command {
+    let mut command = Command::new(programs(release).join("load"));
+    command
         .args(["--server", &format!("https://127.0.0.1:{port}")])
         .args(["--token", TOKEN])
         .args(["--seconds", &options.seconds.to_string()])
-        .args(["--seed", &options.seed.to_string()])
-        .stdout(output)
-        .spawn();
-    (KillOnDrop(server), KillOnDrop(load.expect("the program was built")))
+        .args(["--seed", &options.seed.to_string()]);
+    command
 }
 
 /// Kills or restarts a member, or lets real etcd run on its data for a while.
@@ -196,7 +159,7 @@ async fn inject_fault(member: &mut Member, rng: &mut Rng) {
     member.wait_until_ready().await;
 }
 
-fn start_server(programs: &Path, dir: &Path, etcd: &str, port: u16) -> Child {
+fn start_server(programs: &Path, dir: &Path, etcd: &str, port: u16, compaction_interval: &str) -> KillOnDrop {
     let path = |name: &str| dir.join(name).display().to_string();
     let made = Command::new("openssl")
         .args(["genrsa", "-out", &path("accounts.key"), "2048"])
@@ -208,8 +171,7 @@ fn start_server(programs: &Path, dir: &Path, etcd: &str, port: u16) -> Child {
     let log = File::create(dir.join("log")).expect("a log");
     let flags = [
         ("etcd-servers", etcd.to_owned()),
-        // Revisions older than two intervals are compacted.
-        ("etcd-compaction-interval", "5s".to_owned()),
+        ("etcd-compaction-interval", compaction_interval.to_owned()),
         ("secure-port", port.to_string()),
         ("bind-address", "127.0.0.1".to_owned()),
         ("advertise-address", "127.0.0.1".to_owned()),
@@ -224,28 +186,16 @@ fn start_server(programs: &Path, dir: &Path, etcd: &str, port: u16) -> Child {
         ("service-account-key-file", path("accounts.key")),
         ("service-account-signing-key-file", path("accounts.key")),
     ];
-    Command::new(programs.join("kube-apiserver"))
+    let server = Command::new(programs.join("kube-apiserver"))
         .args(flags.map(|(name, value)| format!("--{name}={value}")))
         .stdout(log.try_clone().expect("a file handle can be copied"))
         .stderr(log)
-        .spawn()
-        .expect("the program was built")
+        .spawn();
+    KillOnDrop(server.expect("the program was built"))
 }
 
 /// A child process that is killed on drop.
 struct KillOnDrop(Child);
-
-impl KillOnDrop {
-    /// Waits until the process exits, and returns its standard output.
-    fn output(mut self) -> Vec<u8> {
-        let mut stdout = Vec::new();
-        let mut output = self.0.stdout.take().expect("a pipe");
-        output.read_to_end(&mut stdout).expect("readable");
-        let ended = self.0.wait().expect("a child");
-        assert!(ended.success(), "the load found faults");
-        stdout
-    }
-}
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {

@@ -7,11 +7,10 @@ use std::time::Duration;
 use holdfast_tests::cluster::{Cluster, retry};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::ports::free_port;
-use holdfast_tests::tools::checkout;
 use serde_json::{Value, json};
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::{KillOnDrop, PLAINTEXT, TOKEN, start_server};
+use super::{PLAINTEXT, SHORT_COMPACTION, TOKEN, programs, start_server};
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const NAMESPACES: &str = "/api/v1/namespaces";
@@ -77,8 +76,15 @@ pub(crate) async fn run(release: &str) -> bool {
     let urls: Vec<String> = cluster.members.iter().map(Member::url).collect();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let api = ApiServer { port: free_port() };
-    let programs = checkout().join("target/kubernetes").join(release);
-    let start = || KillOnDrop(start_server(&programs, dir.path(), &urls.join(","), api.port));
+    let start = || {
+        start_server(
+            &programs(release),
+            dir.path(),
+            &urls.join(","),
+            api.port,
+            SHORT_COMPACTION,
+        )
+    };
 
     let server = start();
     for (collection, name) in [(LEASES, "node"), (NODES, "node"), (SECRETS, "hot")] {

@@ -1,8 +1,6 @@
 //! The calls that accompany the updates: compactions, lists of all pods, and backups.
 
 use std::ops::Range;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 use holdfast_tests::client::Client;
@@ -22,20 +20,6 @@ const BACKUP_WINDOW: usize = 4;
 const PAGE_KEYS: i64 = 500;
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The newest revision at which a compaction has been requested.
-#[derive(Clone, Default)]
-pub(super) struct CompactRevision(Arc<AtomicI64>);
-
-impl CompactRevision {
-    pub(super) fn get(&self) -> i64 {
-        self.0.load(Ordering::SeqCst)
-    }
-
-    fn set(&self, revision: i64) {
-        self.0.store(revision, Ordering::SeqCst);
-    }
-}
-
 pub(super) fn client(address: &ServerAddress) -> Client {
     let (url, tls) = match address {
         ServerAddress::Plain(endpoint) => (format!("http://{endpoint}"), None),
@@ -53,13 +37,7 @@ pub(super) async fn revision(client: &Client) -> Result<i64, Status> {
 ///
 /// # Panics
 /// If a list or a backup is incomplete.
-pub(super) async fn run(
-    clients: Vec<Client>,
-    pods: u64,
-    period: Range<Instant>,
-    window: Duration,
-    compacted: CompactRevision,
-) -> usize {
+pub(super) async fn run(clients: Vec<Client>, pods: u64, period: Range<Instant>, window: Duration) -> usize {
     let starts = (0..).map(|number| period.start + window * number);
     let mut calls = JoinSet::new();
     let (mut previous, mut failed) = (None, 0);
@@ -72,7 +50,6 @@ pub(super) async fn run(
         };
         // The API server compacts at the revision that it saw one interval ago.
         if let Some(previous) = previous.replace(current) {
-            compacted.set(previous);
             let client = client.clone();
             calls.spawn(async move { client.compact(previous).await.map(drop) });
         }

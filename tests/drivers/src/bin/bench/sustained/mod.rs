@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 use holdfast_tests::member::Product;
 
 use self::counters::Counters;
-use self::housekeeping::CompactRevision;
 use self::report::{Run, Window};
 use self::updates::{Outcome, Resource, Updater};
 use self::watcher::Watcher;
@@ -124,8 +123,7 @@ async fn measure(deployment: &Deployment, nodes: u64, options: &Options) -> Run 
     }
     let clients: Vec<_> = addresses.iter().map(housekeeping::client).collect();
     let created = housekeeping::revision(&clients[0]).await.expect("a revision");
-    let compacted = CompactRevision::default();
-    let start_watcher = |address| Watcher::start(address, created + 1, &compacted);
+    let start_watcher = |address| Watcher::start(address, created + 1);
     let watchers: Vec<_> = addresses.iter().map(start_watcher).collect();
     tokio::time::sleep(SETTLING_TIME).await;
 
@@ -138,7 +136,7 @@ async fn measure(deployment: &Deployment, nodes: u64, options: &Options) -> Run 
             thread::spawn(move || updater.run(period, seed))
         })
         .collect();
-    let housekeeping = tokio::spawn(housekeeping::run(clients.clone(), nodes, period, length, compacted));
+    let housekeeping = tokio::spawn(housekeeping::run(clients.clone(), nodes, period, length));
     let mut windows = Vec::new();
     let mut before = Counters::read(members);
     for number in 1..=options.windows {

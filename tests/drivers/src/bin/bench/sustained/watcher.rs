@@ -1,4 +1,4 @@
-//! The watch of an API server: all objects, with their previous values.
+//! The watch of an API server: all objects, with the options of kube-apiserver 1.38.
 
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
@@ -9,7 +9,6 @@ use prost::Message;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 
-use super::housekeeping::CompactRevision;
 use crate::connection::{self, ServerAddress};
 use crate::prefixes::WATCH;
 
@@ -27,15 +26,15 @@ pub(super) struct Events {
 }
 
 impl Watcher {
-    pub(super) fn start(address: &ServerAddress, first_revision: i64, compacted: &CompactRevision) -> Watcher {
-        let (address, compacted) = (address.clone(), compacted.clone());
-        Watcher(thread::spawn(move || watch(&address, first_revision, &compacted)))
+    pub(super) fn start(address: &ServerAddress, first_revision: i64) -> Watcher {
+        let address = address.clone();
+        Watcher(thread::spawn(move || watch(&address, first_revision)))
     }
 
     /// Waits until the watcher has seen the end marker.
     ///
     /// # Panics
-    /// If an event was missing, repeated or out of order, or lacked its previous value.
+    /// If an event was missing, repeated or out of order.
     pub(super) fn finish(self) -> Events {
         self.0.join().expect("no event is missing")
     }
@@ -55,13 +54,13 @@ pub(super) async fn write_end_marker(client: &Client) {
 }
 
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
-fn watch(address: &ServerAddress, first_revision: i64, compacted: &CompactRevision) -> Events {
+fn watch(address: &ServerAddress, first_revision: i64) -> Events {
     let request = WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
             key: "/registry/".into(),
             range_end: "/registry0".into(),
             start_revision: first_revision,
-            prev_kv: true,
+            progress_notify: true,
             ..Default::default()
         })),
     };
@@ -79,11 +78,6 @@ fn watch(address: &ServerAddress, first_revision: i64, compacted: &CompactRevisi
             assert_eq!(pair.mod_revision, expected, "revisions are consecutive");
             if pair.key == END_MARKER {
                 return false;
-            }
-            match event.prev_kv {
-                Some(previous) => assert_eq!(previous.version + 1, pair.version),
-                // A watcher that lags gets no previous value once that is compacted.
-                None => assert!(expected <= compacted.get(), "revision {expected} has no previous value"),
             }
             events.times.push(now);
         }
