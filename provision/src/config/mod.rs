@@ -69,7 +69,7 @@ pub(crate) use preflight::SkippedCheck;
 pub(crate) use provision_base::config_layers::Origin;
 pub(crate) use provision_base::nearest::nearest;
 pub(crate) use provision_base::size::ByteSize;
-pub(crate) use raw::{LoadClass, Profile, RawSpec};
+pub(crate) use raw::{LoadClass, LogFormat, Profile, RawSpec};
 pub(crate) use remote::{KeySource, Remote, RemoteKind, parse_recipient};
 pub(crate) use secret::SecretSource;
 pub(crate) use server::shared_ca_risk;

@@ -204,6 +204,14 @@ impl DesiredState {
         self
     }
 
+    /// Completes the environment files with the host's name, without which etcd may refuse them.
+    pub(crate) fn with_host_name(mut self, spec: &Spec, name: &str) -> Result<DesiredState, RenderError> {
+        if let Some(file) = self.files.iter_mut().find(|file| file.path == paths::CLUSTER_FILE) {
+            file.content = templates::cluster_environment(spec, Some(name))?;
+        }
+        Ok(self)
+    }
+
     /// Adds the configuration files that exist in [`paths::CONFIG_LAYERS`] on the target.
     pub(crate) fn with_drop_ins(mut self, files: &[String]) -> DesiredState {
         self.drop_ins.extend(files.iter().map(|path| DesiredDir {
@@ -263,7 +271,7 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, Re
         ),
         file(
             paths::CLUSTER_FILE,
-            templates::cluster_environment(spec)?,
+            templates::cluster_environment(spec, None)?,
             SERVICE_READABLE,
             FileRole::FirstStart,
         ),

@@ -37,6 +37,9 @@ impl Configuration {
         let record = recorded_state(host)?.cluster;
         self.spec.start = StartMode::from_record(record.as_ref(), &self.spec);
         let mut desired = self.rendered()?;
+        if let Some(name) = advertised_name(&self.spec, host)? {
+            desired = desired.with_host_name(&self.spec, &name)?;
+        }
 
         // Another spelling of the same settings is no change.
         if let Entry::File { content, .. } = host.entry(paths::APPLIED_CONFIG)?
@@ -59,6 +62,31 @@ impl Configuration {
         }
         Ok(desired.with_drop_ins(&self.drop_ins).with_applied_config(&self.merged))
     }
+}
+
+/// The host name for the environment files. `None` in a directory tree, and if they would override the operator's drop-in.
+fn advertised_name(spec: &Spec, host: &RealHost) -> Result<Option<String>, CommandError> {
+    let sets_urls = |setting: &host::DropInSetting| {
+        let variables = ["ETCD_ADVERTISE_CLIENT_URLS=", "ETCD_ADVERTISE_ADDRESS_FOR="];
+        setting.key == "Environment" && variables.iter().any(|variable| setting.value.starts_with(variable))
+    };
+    if *host.target() != host::Target::Live || host::server_drop_ins(host.target()).iter().any(sets_urls) {
+        return Ok(None);
+    }
+
+    // While the server replaces the name with an address, a new name of the host needs no change of the files.
+    if spec.advertises_address()
+        && let Entry::File { content, .. } = host.entry(paths::CLUSTER_FILE)?
+        && let Some(written) = String::from_utf8_lossy(&content)
+            .lines()
+            .find_map(|line| line.strip_prefix("ETCD_ADVERTISE_ADDRESS_FOR="))
+    {
+        return Ok(Some(
+            written.trim_matches('"').trim_start_matches("https://").to_owned(),
+        ));
+    }
+    let name = nix::unistd::gethostname().map_err(|error| host::file_error("read", "the host name")(error.into()))?;
+    Ok(Some(name.to_string_lossy().into_owned()))
 }
 
 /// A file or directory of the configuration cannot be read.

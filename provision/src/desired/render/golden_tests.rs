@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use holdfast_tests::tools::{EtcdVersion, etcd_program};
 use provision_base::subprocess::Subprocess;
 
 use super::quoting_tests::content;
@@ -136,6 +137,65 @@ fn rendered_flags_are_those_of_the_table() {
         .map(str::to_owned)
         .collect();
     assert_eq!(rendered, listed);
+}
+
+/// Together with the golden cases, these have each form of value that the environment files can have.
+const FURTHER_SETTINGS: [&str; 4] = [
+    "clients = [{ name = 'web', write = ['/web/'], budget = '1MiB' }, { name = 'k8s', kubernetes = true }]",
+    "log = { level = 'debug', format = 'json' }\nstorage.compaction = { mode = 'revision', revisions = 1 }\n\
+     timing = { heartbeat = '10s', election = '50s' }\nlimits = { request = '1B', operations_per_txn = 1 }",
+    "log = { level = 'warn', format = 'text' }\nstorage.compaction.mode = 'off'\nlisten.metrics = []\n\
+     tls.mode = 'files'\nlisten.client = ['https://[::]:2379']\nlisten.peer = ['https://0.0.0.0:2380']",
+    "log.level = 'error'\nstorage.compaction.retention = '1500ms'\ntiming = { heartbeat = '1ms', election = '5ms' }",
+];
+
+/// etcd validates its settings before it opens its data directory, which is a file here. So it needs no port.
+#[test]
+#[ignore = "needs etcd"]
+fn etcd_accepts_the_environment_files() {
+    prerequisites::require!(EtcdVersion::V3_5, EtcdVersion::V3_6, EtcdVersion::V3_7);
+    let of_case = |case| std::fs::read_to_string(golden().join(case).join("config.toml")).expect("a case");
+    let file = tempfile::NamedTempFile::new().expect("temporary file");
+
+    for text in all_cases().map(of_case).chain(FURTHER_SETTINGS.map(str::to_owned)) {
+        let mut spec = config::parse(&text, None).expect(&text);
+        // Such a value only tests the quoting, and holdfast refuses it too.
+        spec.flags.retain(|_, value| !value.contains('"'));
+        let desired = desired(&spec, &text).and_then(|desired| desired.with_host_name(&spec, "db-1"));
+        let desired = desired.expect("rendered");
+        let files = [paths::CLUSTER_FILE, paths::ENVIRONMENT_FILE].map(|path| content(&desired, path));
+        let script = format!("set -a\n{}\nETCD_DATA_DIR=$1 exec \"$0\" 2>&1", files.concat());
+
+        for version in EtcdVersion::MIXED_CLUSTER_VERSIONS {
+            let shell = Subprocess::new("sh").args(["-c", &script]);
+            let etcd = shell.arg(etcd_program(version, "etcd")).arg(file.path());
+            let log = etcd.run_unchecked().expect("etcd has run").text();
+            assert!(
+                log.contains("failed to list data directory"),
+                "{version:?}\n{text}\n{log}"
+            );
+        }
+    }
+}
+
+#[test]
+fn environment_files_of_a_host_have_its_name_where_the_unit_has_a_pattern() {
+    let check = |text: &str, expected: &[&str]| {
+        let spec = config::parse(text, None).expect("valid");
+        let desired = desired_for(text).with_host_name(&spec, "db-1").expect("rendered");
+        let lines = content(&desired, paths::CLUSTER_FILE).lines();
+        assert_eq!(
+            Vec::from_iter(lines.filter(|line| line.starts_with("ETCD_ADVERTISE"))),
+            expected
+        );
+    };
+    let urls = r#"ETCD_ADVERTISE_CLIENT_URLS="https://db-1:2379""#;
+    check("", &[]);
+    check(
+        FURTHER_SETTINGS[0],
+        &[urls, r#"ETCD_ADVERTISE_ADDRESS_FOR="https://db-1""#],
+    );
+    check(FURTHER_SETTINGS[2], &[urls]);
 }
 
 #[test]

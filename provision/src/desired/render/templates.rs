@@ -5,8 +5,8 @@ use provision_base::schema;
 
 use super::quote::HostNamedText;
 use crate::config::{
-    AbsolutePath, AdvertisedUrl, Cluster, Compaction, DataDisk, HttpUrl, LeafRole, NodeName, Profile, Spec, StartMode,
-    TlsMode,
+    AbsolutePath, AdvertisedUrl, Cluster, Compaction, DataDisk, HttpUrl, LeafRole, LogFormat, NodeName, Profile, Spec,
+    StartMode, TlsMode,
 };
 use crate::desired::state::{DesiredDir, DesiredUnit, RenderError};
 
@@ -86,6 +86,7 @@ struct Environment<'a> {
     listen_metrics: Option<String>,
     compaction_mode: &'static str,
     compaction_retention: String,
+    log_format: &'static str,
     tls: Option<TlsVariables<'a>>,
     /// The environment variables for server flags that have no dedicated configuration key.
     flags: Vec<(String, &'a str)>,
@@ -142,6 +143,38 @@ struct ClusterEnvironment<'a> {
     is_unset: bool,
     initial_cluster: Option<String>,
     state: &'static str,
+    named_host: Option<NamedHost>,
+}
+
+/// The client URLs that depend on the host name, for one name.
+struct NamedHost {
+    client_urls: String,
+    address_for: Option<String>,
+}
+
+impl NamedHost {
+    fn new(spec: &Spec, name: &str) -> Option<NamedHost> {
+        let urls = &spec.listen.advertise_client;
+        let with_name = |url: &AdvertisedUrl| match url {
+            AdvertisedUrl::HostName { port, secure: true } => format!("https://{name}:{port}"),
+            AdvertisedUrl::HostName { port, secure: false } => format!("http://{name}:{port}"),
+            AdvertisedUrl::Fixed(url) => url.to_string(),
+        };
+        fixed(urls).is_none().then(|| NamedHost {
+            client_urls: Vec::from_iter(urls.iter().map(with_name)).join(","),
+            address_for: address_scheme(spec).map(|scheme| format!("{scheme}{name}")),
+        })
+    }
+}
+
+/// What precedes the host name in `--advertise-address-for`; `None` without that flag.
+fn address_scheme(spec: &Spec) -> Option<&'static str> {
+    let scheme = if spec.tls.mode == TlsMode::ClusterCa {
+        "https://"
+    } else {
+        ""
+    };
+    spec.advertises_address().then_some(scheme)
 }
 
 #[derive(Template)]
@@ -280,12 +313,7 @@ fn host_named(spec: &Spec) -> Vec<HostNamedVariable> {
             join_advertised_urls(&listen.advertise_client, |text| text),
         );
     }
-    if spec.advertises_address() {
-        let scheme = if spec.tls.mode == TlsMode::ClusterCa {
-            "https://"
-        } else {
-            ""
-        };
+    if let Some(scheme) = address_scheme(spec) {
         add(
             "ETCD_ADVERTISE_ADDRESS_FOR",
             HostNamedText::default().text(scheme).host_name(),
@@ -329,6 +357,10 @@ pub(in crate::desired) fn environment(spec: &Spec) -> Result<String, RenderError
         listen_metrics: (!listen.metrics.is_empty()).then(|| comma_joined(&listen.metrics)),
         compaction_mode,
         compaction_retention,
+        log_format: match spec.log_format {
+            LogFormat::Json => "json",
+            LogFormat::Text => "console",
+        },
         tls: spec.tls.is_on().then(|| TlsVariables {
             dir: spec.tls.dir.as_str(),
             client_auth: spec.tls.client_auth,
@@ -360,7 +392,8 @@ pub(in crate::desired) fn client_environment(spec: &Spec) -> Result<String, Rend
     render_template("holdfast-client.env", &template)
 }
 
-pub(in crate::desired) fn cluster_environment(spec: &Spec) -> Result<String, RenderError> {
+/// `host_name` is known only on the host itself.
+pub(in crate::desired) fn cluster_environment(spec: &Spec, host_name: Option<&str>) -> Result<String, RenderError> {
     let some = |list: &str| (!list.is_empty()).then(|| list.to_owned());
     let (state, list) = match &spec.start {
         StartMode::New => ("new", initial_cluster(spec)),
@@ -375,6 +408,7 @@ pub(in crate::desired) fn cluster_environment(spec: &Spec) -> Result<String, Ren
         is_alone: spec.cluster == Cluster::Single,
         is_unset: spec.cluster == Cluster::Unset,
         initial_cluster: list,
+        named_host: host_name.and_then(|name| NamedHost::new(spec, name)),
         // A joining member must not bootstrap its own cluster before `provision join` has added it to the existing
         // cluster.
         state: match spec.cluster {

@@ -70,7 +70,15 @@ impl RunningSettings {
 /// The values keep their quotes, because they are only compared.
 fn assignments(text: &str) -> BTreeMap<&str, &str> {
     let lines = text.lines().filter(|line| !line.starts_with('#'));
-    lines.filter_map(|line| line.split_once('=')).collect()
+    let in_present_spelling = |assignment| match assignment {
+        // Release 0.6.0 has written a name of this format that etcd does not know.
+        (name @ "ETCD_LOG_FORMAT", "\"text\"") => (name, "\"console\""),
+        other => other,
+    };
+    lines
+        .filter_map(|line| line.split_once('='))
+        .map(in_present_spelling)
+        .collect()
 }
 
 /// Returns once the values of the environment file are in force.
@@ -107,4 +115,19 @@ pub(in crate::host) fn reload(host: &dyn Host) -> Result<(), HostError> {
             "the server has not confirmed its new settings within {seconds} s"
         )))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_format_of_release_0_6_0_is_no_change() {
+        let running = RunningSettings {
+            environment: "ETCD_LOG_FORMAT=\"text\"\n".to_owned(),
+            ..RunningSettings::default()
+        };
+        assert!(running.changed_variables("ETCD_LOG_FORMAT=\"console\"\n").is_empty());
+        assert_eq!(running.changed_variables("ETCD_LOG_FORMAT=\"json\"\n").len(), 1);
+    }
 }
