@@ -9,7 +9,9 @@ use serde_json::json;
 use crate::client::{MemberAddress, MemberClient, health};
 use crate::command::{CommandError, ErrorKind, Hint};
 use crate::config::MemberId;
-use crate::existing_etcd::{AdoptionRecord, EtcdServer, Inheritance, defrag_timers, ownership, purge_guard};
+use crate::existing_etcd::{
+    AdoptionRecord, EtcdServer, Inheritance, defrag_timers, ownership, package_dir, purge_guard,
+};
 use crate::host::{Host, HostError, UnitAction, systemd};
 use crate::invocation::arguments::GlobalArguments;
 use crate::invocation::prepare::{WhenMissing, prepare};
@@ -110,8 +112,10 @@ impl AdoptionRecord {
                 prepared.host.remove_file(&file.path)?;
             }
         }
+        let service_user = prepared.facts.service_ids.map(|ids| ids.user);
         for dir in &self.folders {
-            dir.restore(prepared.facts.service_ids.map(|ids| ids.user))?;
+            dir.restore(service_user)?;
+            package_dir::give_back(dir.user(), service_user)?;
         }
         self.keeper.restore()?;
         let endpoint = MemberAddress::local(&prepared.configuration.spec);

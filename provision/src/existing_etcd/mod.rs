@@ -23,6 +23,7 @@ mod inheritance;
 mod network_filter;
 mod next_start;
 pub(crate) mod ownership;
+pub(crate) mod package_dir;
 pub(crate) mod purge_guard;
 mod record;
 mod refusal;

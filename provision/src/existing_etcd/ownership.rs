@@ -9,6 +9,7 @@ use std::path::Path;
 
 use provision_base::subprocess::Subprocess;
 
+use super::package_dir;
 use super::servers::{DATABASE, EtcdServer};
 use super::stand_in::HEADER;
 use crate::config::Spec;
@@ -90,7 +91,7 @@ pub(crate) fn claim(spec: &Spec) -> Result<(), HostError> {
             chmod().args(["-R", "u+rwX,go=", "--"]).arg(entry).run()?;
         }
     }
-    Ok(())
+    package_dir::claim(spec)
 }
 
 pub(crate) fn before_start(spec: &Spec) -> Result<(), HostError> {

@@ -51,6 +51,10 @@ impl SavedOwnership {
         })
     }
 
+    pub(crate) fn user(&self) -> u32 {
+        self.ids.0
+    }
+
     /// Lets a new owner traverse the parent directories, but not list them.
     pub(crate) fn open_parents(&self) -> Result<(), HostError> {
         self.add_parent_mode_bits(0o011)

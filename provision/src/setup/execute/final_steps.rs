@@ -6,7 +6,7 @@ use crate::applications::{authentication, single_host};
 use crate::client::{MemberAddress, MemberClient, MemberStatus, MembershipClient};
 use crate::command::{CommandError, ErrorKind, Failure, Hint};
 use crate::config::{Cluster, Spec};
-use crate::existing_etcd::{AdoptionRecord, purge_guard};
+use crate::existing_etcd::{AdoptionRecord, package_dir, purge_guard};
 use crate::invocation::arguments::ConfigVersion;
 use crate::invocation::prepare::PreparedTarget;
 use crate::output::{Output, StepStatus};
@@ -58,6 +58,7 @@ pub(crate) fn execute(
                     Ok(Some(adoption)) => {
                         let warnings = adoption.keeper.add_missing_inheritance()?;
                         adoption.keeper.protect_member(spec.data_dir.as_path())?;
+                        package_dir::claim(spec)?;
                         for warning in warnings {
                             output.log(StepStatus::Warning, "adopt", &warning, json!({}));
                         }

@@ -20,7 +20,7 @@ use crate::client::{MemberAddress, MemberClient, MemberStatus, MembershipClient}
 use crate::clock;
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::Spec;
-use crate::existing_etcd::{AdoptionRecord, purge_guard};
+use crate::existing_etcd::{AdoptionRecord, package_dir, purge_guard};
 use crate::host::has_data;
 use crate::host::network::OwnUrls;
 use crate::host::{HostError, disk_steps};
@@ -146,7 +146,10 @@ fn is_unprotected(spec: &Spec, adoption: Result<Option<AdoptionRecord>, HostErro
         Err(_) => return true,
     };
     purge_guard::is_missing(spec, adoption.is_some())
-        || adoption.is_some_and(|adoption| !adoption.keeper.is_member_protected(spec.data_dir.as_path()))
+        || adoption.is_some_and(|adoption| {
+            !adoption.keeper.is_member_protected(spec.data_dir.as_path())
+                || package_dir::is_unclaimed(spec).unwrap_or(true)
+        })
 }
 
 fn clients(prepared: &PreparedTarget) -> Result<single_host::Difference, CommandError> {
