@@ -155,4 +155,14 @@ async fn user_is_served_by_requests_and_by_an_idle_watch() {
     })
     .await;
     assert_eq!(silence(&reported, "app"), None, "it has only asked for the version");
+
+    let mut post = files.curl_tls_args("ca", Some("app"));
+    post.extend(["--data", r#"{"key": "aw=="}"#].map(str::to_owned));
+    server.request_with_retry(&post, "/v3/kv/range").await;
+    let reported = wait_for(&observer, |reported| silence(reported, "app").is_some()).await;
+    let on_gateway = reported
+        .served
+        .iter()
+        .filter(|user| user.gateway_silent_seconds.is_some());
+    assert_eq!(Vec::from_iter(on_gateway.map(|user| &user.name)), ["app"]);
 }

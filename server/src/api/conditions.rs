@@ -73,6 +73,7 @@ impl conditions_server::Conditions for ConditionsService {
             traffic: member.metrics.traffic.report(&current_sample(member)),
             refused: member.metrics.requests.refused.report(clock::monotonic()),
             served: member.metrics.served_users.report(clock::monotonic()),
+            notes_gateway: true,
         }))
     }
 

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -39,6 +39,8 @@ pub(crate) enum Remote {
 pub(crate) struct ConnectionMonitor {
     remote: OnceLock<Remote>,
     open_calls: AtomicUsize,
+    /// Whether the connection has sent a request to the JSON gateway with a common name in its certificate.
+    uses_gateway: AtomicBool,
 }
 
 impl ConnectionMonitor {
@@ -47,9 +49,16 @@ impl ConnectionMonitor {
         self.remote.get_or_init(|| remote);
     }
 
+    pub(super) fn note_gateway(&self) {
+        self.uses_gateway.store(true, Ordering::Relaxed);
+    }
+
     pub(super) fn mark_served(&self) {
         if let Some(Remote::Client(Some(user))) = self.remote.get() {
             user.mark_served();
+            if self.uses_gateway.load(Ordering::Relaxed) {
+                user.mark_served_on_gateway();
+            }
         }
     }
 }
@@ -115,12 +124,9 @@ impl MonitoredConnection {
 
     fn report(&mut self) {
         let info = self.count_segments();
-        let Some(Remote::Client(Some(user))) = self.monitor.remote.get() else {
-            return;
-        };
         let is_alive = info.is_none_or(|info| info.silence <= SILENCE_MAX);
         if is_alive && self.monitor.open_calls.load(Ordering::Relaxed) > 0 {
-            user.mark_served();
+            self.monitor.mark_served();
         }
     }
 

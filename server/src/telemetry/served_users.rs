@@ -23,14 +23,25 @@ const STORED_SILENCE_MIN: u64 = 30;
 
 /// Whether a connection of a user has been served since the last sample.
 #[derive(Debug, Default)]
-pub(crate) struct ServedFlag(AtomicBool);
+pub(crate) struct ServedFlag {
+    anywhere: AtomicBool,
+    on_gateway: AtomicBool,
+}
 
 impl ServedFlag {
     pub(crate) fn mark_served(&self) {
-        // A store by every call would move the cache line between the CPUs.
-        if !self.0.load(Ordering::Relaxed) {
-            self.0.store(true, Ordering::Relaxed);
-        }
+        raise(&self.anywhere);
+    }
+
+    pub(crate) fn mark_served_on_gateway(&self) {
+        raise(&self.on_gateway);
+    }
+}
+
+fn raise(flag: &AtomicBool) {
+    // A store by every call would move the cache line between the CPUs.
+    if !flag.load(Ordering::Relaxed) {
+        flag.store(true, Ordering::Relaxed);
     }
 }
 
@@ -39,6 +50,7 @@ struct User {
     /// Each open connection holds a clone.
     flag: Arc<ServedFlag>,
     last_served: Option<Instant>,
+    last_on_gateway: Option<Instant>,
     /// The most recent first.
     addresses: VecDeque<IpAddr>,
 }
@@ -47,6 +59,8 @@ struct User {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredUser {
     silent_seconds: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    gateway_silent_seconds: Option<u64>,
     addresses: BTreeSet<IpAddr>,
 }
 
@@ -89,8 +103,11 @@ impl ServedUsers {
 
     pub(crate) fn sample(&self, now: Instant) {
         for user in self.users().values_mut() {
-            if user.flag.0.swap(false, Ordering::Relaxed) {
+            if user.flag.anywhere.swap(false, Ordering::Relaxed) {
                 user.last_served = Some(now);
+            }
+            if user.flag.on_gateway.swap(false, Ordering::Relaxed) {
+                user.last_on_gateway = Some(now);
             }
         }
     }
@@ -103,6 +120,7 @@ impl ServedUsers {
             Some(ServedUser {
                 name: name.clone(),
                 silent_seconds: (now - user.last_served?).as_secs(),
+                gateway_silent_seconds: user.last_on_gateway.map(|last| (now - last).as_secs()),
                 addresses: user.addresses.iter().map(IpAddr::to_string).collect(),
             })
         });
@@ -115,6 +133,7 @@ impl ServedUsers {
         let stored = users.iter().filter_map(|(name, user)| {
             let stored = StoredUser {
                 silent_seconds: coarse((now - user.last_served?).as_secs()),
+                gateway_silent_seconds: user.last_on_gateway.map(|last| coarse((now - last).as_secs())),
                 addresses: user.addresses.iter().copied().collect(),
             };
             Some((name.clone(), stored))
@@ -130,8 +149,9 @@ impl ServedUsers {
                 continue;
             }
             let user = users.entry(name.clone()).or_default();
-            let last_served = now.checked_sub(Duration::from_secs(stored.silent_seconds));
-            user.last_served = user.last_served.or(last_served);
+            let ago = |seconds| now.checked_sub(Duration::from_secs(seconds));
+            user.last_served = user.last_served.or(ago(stored.silent_seconds));
+            user.last_on_gateway = user.last_on_gateway.or(stored.gateway_silent_seconds.and_then(ago));
             if user.addresses.is_empty() {
                 user.addresses.extend(stored.addresses.iter().take(ADDRESSES_MAX));
             }
@@ -152,7 +172,9 @@ mod tests {
     fn restart_keeps_the_silence_and_the_addresses() {
         let (first, second, start) = (ServedUsers::default(), ServedUsers::default(), clock::monotonic());
         let at = |second| start + Duration::from_secs(second);
-        first.connect("app", Some([10, 0, 0, 7].into())).unwrap().mark_served();
+        let flag = first.connect("app", Some([10, 0, 0, 7].into())).unwrap();
+        flag.mark_served();
+        flag.mark_served_on_gateway();
         first.sample(at(0));
 
         let mut versions = Vec::from_iter((0..86_400).step_by(5).map(|second| first.to_stored(at(second))));
@@ -161,6 +183,7 @@ mod tests {
 
         second.resume(&first.to_stored(at(80)), at(100));
         assert_eq!(second.report(at(160))[0].silent_seconds, 140);
+        assert_eq!(second.report(at(160))[0].gateway_silent_seconds, Some(140));
         assert!(second.has_address([10, 0, 0, 7].into()));
     }
 

@@ -280,6 +280,9 @@ impl GatewayCall {
             request.extensions_mut().insert(certificate.clone());
         }
         if let Some(monitor) = &self.monitor {
+            if self.certificate.is_some() {
+                monitor.note_gateway();
+            }
             request.extensions_mut().insert(monitor.clone());
         }
         let (request, started) = call_body::start(request, self.remote, provider);
