@@ -12,11 +12,12 @@ use super::common::{AdoptArguments, major_minor, server_tool, to_rolling_error};
 use super::kubeadm::{self, ConfigUpdate};
 use super::results::ReturnedMember;
 use super::rollback::list_members;
+use super::{gateway, switch};
 use crate::backup::commands as backup;
 use crate::checks::database_size;
 use crate::client::{MEMBER_TIMEOUT, MemberAddress, MemberClient, peer_address, reach_member, runs_holdfast};
+use crate::command::CommandError;
 use crate::command::confirm::{PlannedStep, finish_plan_only, prompt_yes_no, show_steps};
-use crate::command::{CommandError, Hint};
 use crate::config::{ByteSize, Spec};
 use crate::existing_etcd::{AdoptionRecord, Dependents, Supervisor, UnitGraph, ownership, tool_message};
 use crate::exit_code::Exit;
@@ -40,14 +41,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
     let unfinished = AdoptionRecord::unfinished()?;
     let is_unfinished = unfinished.is_some();
     let Some(mut rollback) = unfinished.map_or_else(AdoptionRecord::completed, |it| Ok(Some(it)))? else {
-        return Err(CommandError::usage(format!(
-            "no etcd was taken over on this host ({} is missing)",
-            paths::ADOPTED_FILE
-        ))
-        .hint(Hint::text(
-            "to run one on the data of holdfast, see \"holdfast level\", stop holdfast.service, then start etcd with \
-             the same settings on the same data directory",
-        )));
+        return switch::to_etcd(global, arguments, output);
     };
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     let endpoint = MemberAddress::local(&spec);
@@ -57,7 +51,11 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
     } else {
         rollback.dependents = check_surroundings(&rollback.keeper)?;
         check_quota(&spec, output)?;
-        level_to_lower(&rollback, &endpoint)?
+        gateway::check(&spec, &arguments.allow, output)?;
+        match &rollback.version {
+            Some(version) => level_to_lower(version, &endpoint)?,
+            None => None,
+        }
     };
     let steps = steps(&rollback, lower.as_deref());
     show_steps(&steps, output);
@@ -97,7 +95,7 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
 }
 
 /// Refuses a database that uses the reserve above the quota, because etcd would then stop all writes.
-fn check_quota(spec: &Spec, output: &Output) -> Result<(), CommandError> {
+pub(super) fn check_quota(spec: &Spec, output: &Output) -> Result<(), CommandError> {
     if !spec.space.quota_guard {
         return Ok(());
     }
@@ -157,8 +155,8 @@ fn steps(rollback: &AdoptionRecord, lower: Option<&str>) -> Vec<PlannedStep> {
 }
 
 /// The level that etcd needs in order to take the data back; `None` if the cluster's level is already low enough.
-fn level_to_lower(rollback: &AdoptionRecord, endpoint: &MemberAddress) -> Result<Option<String>, CommandError> {
-    let Some((major, minor)) = rollback.version.as_deref().and_then(major_minor) else {
+pub(super) fn level_to_lower(version: &str, endpoint: &MemberAddress) -> Result<Option<String>, CommandError> {
+    let Some((major, minor)) = major_minor(version) else {
         return Ok(None);
     };
     let level = server_tool()
@@ -173,7 +171,7 @@ fn level_to_lower(rollback: &AdoptionRecord, endpoint: &MemberAddress) -> Result
     Ok(is_higher.then(|| format!("{major}.{minor}")))
 }
 
-fn set_level(endpoint: &MemberAddress, level: &str) -> Result<(), CommandError> {
+pub(super) fn set_level(endpoint: &MemberAddress, level: &str) -> Result<(), CommandError> {
     let set = server_tool().level(endpoint, Some(level), LEVEL_TIMEOUT);
     set.map(drop).map_err(|error| {
         CommandError::usage(format!(

@@ -18,7 +18,7 @@ pub(crate) struct AdoptArguments {
     /// Print the configuration and the steps, and change nothing
     #[arg(long, visible_alias = "dry-run")]
     pub(super) plan: bool,
-    /// Return this host to the etcd that was taken over, with today's data; lowers the cluster's level if necessary
+    /// Run etcd on today's data: the one that was taken over, or else the installed one; lowers the cluster's level if necessary
     #[arg(long, conflicts_with = "overwrite_drift")]
     pub(super) back: bool,
     /// If several etcd servers run on this host: the data directory of the one to take over
@@ -36,8 +36,8 @@ pub(crate) struct AdoptArguments {
     /// Consent to the loss of the keys of etcd's v2 API, as with etcd's flag
     #[arg(long, value_name = "STAGE", value_parser = ["write-only-drop-data"], conflicts_with = "back")]
     pub(super) v2_deprecation: Option<String>,
-    /// Consent to the loss of a script in etcd's unit, such as disable:ExecStartPre; can be repeated
-    #[arg(long, value_name = "STEP:TARGET", conflicts_with = "back")]
+    /// Consent to a loss that the refusal names, such as disable:ExecStartPre; can be repeated
+    #[arg(long, value_name = "STEP:TARGET")]
     pub(super) allow: Vec<Consent>,
     /// How long to wait for this host's turn
     #[arg(long, value_name = "TIME", default_value = "1h")]

@@ -1,21 +1,25 @@
 //! `provision adopt`: replaces an etcd on this host with holdfast, on the same data.
 //!
 //! In a cluster, the members are replaced one at a time, and each host waits for its turn. If holdfast does not become
-//! healthy, etcd gets its data back. With `--back`, the operator can also return the data to etcd later.
+//! healthy, etcd gets its data back. With `--back`, the operator can also return the data to etcd later, or give
+//! etcd a store that `provision` has created.
 
 mod back;
 mod common;
 mod comparison;
 mod discovery;
+mod gateway;
 mod hook;
 mod kubeadm;
 mod login;
 mod results;
 mod rollback;
 mod selection;
+mod switch;
 mod takeover;
 
 pub(crate) use common::AdoptArguments;
+pub(crate) use gateway::GATEWAY_USER_SUFFIX;
 
 use self::selection::{Candidates, Wanted};
 use crate::command::CommandError;
@@ -23,6 +27,7 @@ use crate::command::guard::Loss;
 use crate::config::Spec;
 use crate::existing_etcd::AdoptionRecord;
 use crate::exit_code::Exit;
+use crate::host::server::etcd_drop_in;
 use crate::invocation::arguments::GlobalArguments;
 use crate::output::Output;
 
@@ -36,6 +41,8 @@ pub(crate) fn run(global: &GlobalArguments, arguments: &AdoptArguments, output: 
         hook::run(hook, output)
     } else if arguments.back {
         back::run(global, arguments, output)
+    } else if etcd_drop_in::exists() {
+        switch::to_holdfast(global, arguments, output)
     } else {
         takeover::run(global, arguments, output)
     }

@@ -15,10 +15,10 @@ pub(crate) struct AdoptedMember {
     pub(super) member_id: MemberId,
 }
 
-/// After `--back`, this host's member runs etcd again.
+/// After `--back`, this host's member runs etcd.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct ReturnedMember {
-    /// Always true.
+    /// False if the member ran etcd before this run.
     pub(super) changed: bool,
     /// In hexadecimal.
     #[schemars(with = "String")]

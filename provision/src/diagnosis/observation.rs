@@ -28,6 +28,9 @@ use crate::paths::SERVER_UNIT;
 use crate::pki::{LostCa, expiry};
 use crate::setup::observe::unit_overrides::Override;
 
+/// How the version of a server begins if the unit runs etcd.
+pub(crate) const ETCD_VERSION_PREFIX: &str = "etcd ";
+
 /// A part of the report, or what is wrong with it. That text travels to other machines, and needs no kind and no hints,
 /// because the rules choose the exit code and the remedy.
 pub(crate) type Observed<T> = Result<T, String>;

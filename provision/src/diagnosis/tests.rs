@@ -387,6 +387,22 @@ fn single_host_without_the_key_of_its_ca_needs_attention() {
 }
 
 #[test]
+fn holdfast_is_not_started_on_the_ports_of_an_etcd_that_serves_the_member() {
+    let mut host = healthy_host();
+    let server = server_of(&mut host);
+    (server.is_active, server.is_enabled, server.sub_state) = (false, false, "dead".to_owned());
+
+    let diagnosis = Situation::new(None, vec![Member::observed("a", host)]).diagnose();
+    let states = Vec::from_iter(diagnosis.findings.iter().map(|finding| finding.state));
+    assert_eq!(states, [State::Notice]);
+    assert!(
+        diagnosis.sentence().contains("another process"),
+        "{}",
+        diagnosis.sentence()
+    );
+}
+
+#[test]
 fn open_store_gets_one_step_and_its_alternative() {
     let mut hosts = Hosts::healthy();
     hosts.0[0].settings.open_listener = Some("http://0.0.0.0:2379".to_owned());

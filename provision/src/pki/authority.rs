@@ -216,9 +216,12 @@ impl std::fmt::Debug for CertificateAuthority {
 fn params(request: &CertificateSpec, time: ClockReading) -> Result<CertificateParams, PkiError> {
     let mut params = CertificateParams::new(request.names.clone()).map_err(|cause| creation_error(request, cause))?;
     params.distinguished_name = DistinguishedName::new();
-    params
-        .distinguished_name
-        .push(DnType::CommonName, request.common_name.as_str());
+    // RFC 5280 allows neither an empty attribute, nor an empty subject without other names.
+    let (attribute, value) = match request.common_name.as_str() {
+        "" => (DnType::OrganizationName, "holdfast"),
+        name => (DnType::CommonName, name),
+    };
+    params.distinguished_name.push(attribute, value);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = match request.role {
         // etcd's gateway connects to its own server with the server's certificate, so that certificate must also allow

@@ -19,6 +19,7 @@ use crate::exit_code::Exit;
 use crate::host::facts::recorded_state;
 use crate::host::has_data;
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
+use crate::host::server::etcd_drop_in;
 use crate::host::{
     HostError, PreviousServer, RealHost, ServerBinary, ServerTool, remove_binaries_except, remove_if_present, systemd,
 };
@@ -136,6 +137,11 @@ impl Hook<'_> {
             return Ok(());
         }
         let apply = shell_command!["provision", "apply"];
+
+        if etcd_drop_in::exists() {
+            self.say(&format!("the member keeps running etcd. Next: {apply}"));
+            return Ok(());
+        }
 
         // `provision deploy` installs in this state, after an upgrade that has made its own backup.
         if ServerBinary::is_pinned() {

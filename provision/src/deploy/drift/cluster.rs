@@ -1,11 +1,13 @@
 //! The drift that the reports of the hosts show: edits, users and roles. Does no I/O.
 
 use super::{Drift, DriftKind};
-use crate::client::access::ROOT;
+use crate::adoption::GATEWAY_USER_SUFFIX;
+use crate::client::access::{AccessState, MANAGED_ROLE_PREFIX, ROOT};
 use crate::command::{Hint, shell_command};
 use crate::deploy::observe::{Host, SettingChange};
 use crate::deploy::plan::applications::present_access;
 use crate::paths;
+use crate::pki::application_of;
 
 /// `file` is the path of the cluster's file.
 pub(super) fn edits(host: &Host, file: &str) -> Vec<Drift> {
@@ -53,7 +55,8 @@ pub(super) fn access(hosts: &[Host], file: &str) -> Vec<Drift> {
         ));
     }
 
-    let is_unmanaged = |name: &&String| *name != ROOT && !state.managed.contains_key(*name);
+    let is_unmanaged =
+        |name: &&String| *name != ROOT && !state.managed.contains_key(*name) && !is_gateway_login(&state, name);
     let users = state.users.keys().filter(is_unmanaged).map(|name| ("user", name));
     for (kind, name) in users.chain(state.other_roles.iter().map(|name| ("role", name))) {
         let separator = name.starts_with('-').then_some("--");
@@ -64,12 +67,20 @@ pub(super) fn access(hosts: &[Host], file: &str) -> Vec<Drift> {
     found.into_iter().map(|drift| drift.on(host.name())).collect()
 }
 
+/// Whether this is the user with which an application logs in on etcd's gateway, and has no other role than that
+/// application's. A revocation deletes the role.
+fn is_gateway_login(state: &AccessState, user: &str) -> bool {
+    state.managed.keys().any(|managed| {
+        let role = format!("{MANAGED_ROLE_PREFIX}{managed}");
+        user.strip_suffix(GATEWAY_USER_SUFFIX) == Some(application_of(managed)) && state.users[user].iter().eq([&role])
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::client::access::AccessState;
     use crate::deploy::observe::ConfigFile;
     use crate::deploy::plan::tests::{cluster, file};
 
@@ -89,8 +100,12 @@ mod tests {
         };
         hosts[0].state.access = Some(Err("timeout".to_owned()));
         assert_eq!(access(&hosts, "c.toml")[0].kind, DriftKind::Unknown);
-        hosts[1].state.access = Some(Ok(state.clone()));
-        assert_eq!(access(&hosts, "c.toml"), []);
+        for (roles, differences) in [(&["provision:web", "root"][..], 1), (&[], 1), (&["provision:web"], 0)] {
+            let roles = roles.iter().map(ToString::to_string).collect();
+            state.users.insert("web-gateway".to_owned(), roles);
+            hosts[1].state.access = Some(Ok(state.clone()));
+            assert_eq!(access(&hosts, "c.toml").len(), differences);
+        }
 
         state.is_enabled = false;
         state.users.insert("a; b".to_owned(), BTreeSet::new());

@@ -18,6 +18,7 @@ use crate::diagnosis::{Condition, Observation, Observer, Scope};
 use crate::host::facts::recorded_state;
 use crate::host::network::addresses::own_addresses;
 use crate::host::os_update::kernel_fallback;
+use crate::host::server::etcd_drop_in;
 use crate::host::{RealHost, ServerBinary, check_data_disk, file_error, has_data, server_damage};
 use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
 use crate::invocation::prepare::{WhenMissing, configuration, is_absent, list_drop_ins};
@@ -242,7 +243,10 @@ struct RunningServer {
 
 fn running_server() -> Result<Option<RunningServer>, CommandError> {
     let installed = Path::new(paths::SERVER_BINARY);
-    if ServerBinary::is_installed_file_running() {
+
+    // An etcd stays, so only the installed server can be outdated.
+    let runs_etcd = etcd_drop_in::exists() && crate::host::main_pid(paths::SERVER_UNIT)?.is_some();
+    if runs_etcd || ServerBinary::is_installed_file_running() {
         return Ok(Some(RunningServer {
             version: ServerBinary::version_at(installed)?,
             is_installed: true,

@@ -18,18 +18,22 @@ use crate::desired::state::{PENDING_PATH, READ_ONLY_SOCKET_UNIT, desired_units};
 use crate::diagnosis::BackupAge;
 use crate::diagnosis::evidence::DeniedPath;
 use crate::diagnosis::observation::{
-    Backup, Backups, Certificate, Disk, FirstBoot, Local, MonitoredFile, Observed, Obstacles, Renewal, Settings, Unit,
-    Validity,
+    Backup, Backups, Certificate, Disk, ETCD_VERSION_PREFIX, FirstBoot, Local, MonitoredFile, Observed, Obstacles,
+    Renewal, Settings, Unit, Validity,
 };
 use crate::host::disk::data_origin;
 use crate::host::disk::measure::existing_ancestor;
 use crate::host::maintenance::{LastDefrag, RunHistory};
 use crate::host::network::addresses::missing_address;
 use crate::host::records::deployed;
+use crate::host::server::etcd_drop_in;
 use crate::host::systemd::UnitReport;
 use crate::host::systemd::drop_in_origin::adds_condition;
 use crate::host::systemd::unit_files::read_text;
-use crate::host::{MemberDirs, Target, can_format_data_disk, has_data, is_data_disk_unmounted, maintenance, systemd};
+use crate::host::{
+    HostError, MemberDirs, ServerBinary, Target, can_format_data_disk, has_data, is_data_disk_unmounted, maintenance,
+    systemd,
+};
 use crate::pki::expiry::first_to_expire;
 use crate::pki::{ApplicationDir, CaCopy, CertDir, CertificateStatus, ProblemKind, recorded_clock_jump};
 use crate::setup::first_boot_state;
@@ -130,6 +134,17 @@ pub(super) fn taken_port(spec: &Spec, server: &UnitReport) -> Option<String> {
         None => server.is_enabled || server.failure.is_some(),
     };
     is_not_listening.then(|| checks::taken_port(spec))?
+}
+
+/// The version of the server in this process. That of an etcd begins with [`ETCD_VERSION_PREFIX`].
+pub(super) fn server_version(process: u32) -> Result<String, HostError> {
+    let program = format!("/proc/{process}/exe");
+    let version = ServerBinary::version_at(program.as_ref())?;
+    Ok(if etcd_drop_in::exists() {
+        format!("{ETCD_VERSION_PREFIX}{version}")
+    } else {
+        version
+    })
 }
 
 pub(super) fn first_boot() -> Option<FirstBoot> {
@@ -310,7 +325,7 @@ fn dirs_with_wrong_owner(dirs: MemberDirs<'_>) -> Vec<String> {
 }
 
 /// Whether `/etc/fstab` or a unit has a file system for these directories that is not mounted.
-fn has_inactive_mount(dirs: MemberDirs<'_>) -> Result<bool, crate::host::HostError> {
+fn has_inactive_mount(dirs: MemberDirs<'_>) -> Result<bool, HostError> {
     let ancestors = [dirs.data].into_iter().chain(dirs.wal).flat_map(Path::ancestors);
     // Distributions ship a unit for /tmp that may be unused.
     let paths: Vec<String> = ancestors

@@ -35,7 +35,7 @@ use crate::host::os_update::kernel_fallback;
 use crate::host::records::state::State;
 use crate::host::systemd::UnitReport;
 use crate::host::systemd::server_unit::ServerUnitFiles;
-use crate::host::{MemberDirs, RealHost, ServerBinary, systemd};
+use crate::host::{MemberDirs, RealHost, systemd};
 use crate::invocation::prepare::Configurations;
 use crate::membership::repair::LastRepair;
 use crate::paths::{MAINTENANCE_DIR, SERVER_UNIT};
@@ -141,7 +141,7 @@ impl<'a> Observer<'a> {
         let denied = tests_start.then(find_denied);
         let (rotation, server_version) = if is_extended {
             let inventory = errors.keep(PkiInventory::read(spec, &pki::host_name(), now));
-            let version = process.map(|process| ServerBinary::version_at(format!("/proc/{process}/exe").as_ref()));
+            let version = process.map(host::server_version);
             let rotation = inventory.and_then(|inventory| inventory.rotation_warning());
             (rotation, errors.keep(version.transpose()).flatten())
         } else {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use provision_base::text::list_words;
 
+use crate::diagnosis::observation::ETCD_VERSION_PREFIX;
 use crate::diagnosis::{BackupAge, Finding, Look, Member, Remedy, Situation, State, Step};
 use crate::exit_code::Exit;
 
@@ -68,11 +69,18 @@ impl Situation {
             .flat_map(|observation| &observation.extended.server_version)
             .collect();
         if versions.len() > 1 {
+            let (effect, remedy) = if versions.iter().any(|version| version.starts_with(ETCD_VERSION_PREFIX)) {
+                let action =
+                    "give all hosts the same etcd with provision adopt --back, or holdfast with provision adopt";
+                ("a switch is unfinished", self.check_again_after(action))
+            } else {
+                ("an upgrade is unfinished", deploy())
+            };
             let mixed = finding(
                 State::MixedVersions,
                 "the members run different versions",
-                "an upgrade is unfinished",
-                deploy(),
+                effect,
+                remedy,
             );
             findings.push(mixed.detail(list_words(&Vec::from_iter(versions))));
         }

@@ -10,6 +10,7 @@ use crate::desired::{ARCHIVE_UNIT, BACKUP_TIMER, DEFRAG_TIMER, DRILL_TIMER, REPA
 use crate::diagnosis::observation::{Backups, Cure, Drift, OpenChoice, Unit};
 use crate::diagnosis::{BackupAge, Finding, Look, Member, Observation, Permits, Remedy, State, Step};
 use crate::exit_code::Exit;
+use crate::host::systemd::UnitReport;
 use crate::paths::SERVER_UNIT;
 use crate::setup::warning::WarningTopic;
 
@@ -104,7 +105,11 @@ pub(super) fn findings(member: &Member, observation: &Observation) -> Vec<Findin
     };
     rules.units();
     rules.bucket_and_archive();
-    rules.configuration();
+    if rules.has_other_server() {
+        rules.other_server();
+    } else {
+        rules.configuration();
+    }
     rules.full_mounts();
     if let Some(backups) = &observation.backups {
         rules.backups(backups);
@@ -122,6 +127,25 @@ impl HostRules<'_> {
     fn add(&mut self, state: State, cause: &str, detail: &str, effect: &str, remedy: Remedy) {
         self.findings
             .push(self.finding(state, cause, effect, remedy).detail(detail));
+    }
+
+    /// Whether the member serves although its unit is off, as with an etcd in a unit of the operator. Advice must not
+    /// start holdfast on those ports.
+    fn has_other_server(&self) -> bool {
+        let is_off = |server: &UnitReport| !server.is_enabled && server.sub_state == "dead";
+        self.observation.server().is_some_and(is_off)
+    }
+
+    fn other_server(&mut self) {
+        let remedy =
+            Remedy::look(Look::Status(None)).note("at any time; to return to holdfast, stop that process first");
+        self.add(
+            State::Notice,
+            &format!("another process than {SERVER_UNIT} runs the member"),
+            "",
+            "provision cannot restart it or change its settings",
+            remedy,
+        );
     }
 
     fn units(&mut self) {
@@ -151,12 +175,11 @@ impl HostRules<'_> {
         // One command corrects all units that are in the same wrong state.
         let restore_files = self.restore_files();
         let mut groups: BTreeMap<UnitProblem<'_>, Vec<&Unit>> = BTreeMap::new();
-        for unit in self
-            .observation
-            .units()
-            .filter(|unit| !unit.is_as_wanted() && !unit.state.is_masked)
-        {
-            groups.entry(UnitProblem::of(unit)).or_default().push(unit);
+        for unit in self.observation.units() {
+            let is_replaced = unit.state.name == SERVER_UNIT && self.has_other_server();
+            if !unit.is_as_wanted() && !unit.state.is_masked && !is_replaced {
+                groups.entry(UnitProblem::of(unit)).or_default().push(unit);
+            }
         }
         for (problem, units) in groups {
             let (cause, remedy) = problem.cause_and_remedy(units.iter().map(|unit| unit.state.name.clone()).collect());
@@ -188,6 +211,9 @@ impl HostRules<'_> {
 
     /// A job may fail for any file that differs, so those are restored before it is tried again.
     fn restore_files(&self) -> Option<Remedy> {
+        if self.has_other_server() {
+            return None;
+        }
         self.observation.drift().filter(|drift| !drift.paths.is_empty())?.cure()
     }
 

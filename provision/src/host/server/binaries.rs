@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use provision_base::subprocess::Subprocess;
 use serde::{Deserialize, Serialize};
 
+use super::etcd_drop_in;
 use crate::host::records::state::Sha256Hex;
 use crate::host::records::state_file;
 use crate::host::{HostError, Ownership, file_error, replace_file, sync_parent, systemd};
@@ -129,7 +130,7 @@ impl ServerBinary {
     /// The installed binary, if `provision upgrade` has yet to start it. It does not count if the operator has selected
     /// another binary that is not older, or if a binary cannot be read.
     pub(crate) fn awaiting_upgrade() -> Option<ServerBinary> {
-        if ServerBinary::is_installed_file_running() {
+        if ServerBinary::is_installed_file_running() || etcd_drop_in::exists() {
             return None;
         }
         let installed = Path::new(paths::SERVER_BINARY);

@@ -12,7 +12,7 @@ use super::unit_files::{UNIT_DIRS, parse_directives, read_text};
 use crate::host::disk::data_move;
 use crate::host::records::state::Sha256Hex;
 use crate::host::records::state_file;
-use crate::host::server::binaries;
+use crate::host::server::{binaries, etcd_drop_in};
 use crate::host::{HostError, Target, file_error};
 
 /// Has the hash of each drop-in of an image, by its path.
@@ -37,7 +37,10 @@ type Hashes = BTreeMap<String, Sha256Hex>;
 /// Whether `provision` has written the drop-in, outside a plan.
 pub(crate) fn is_own(path: &str, text: &str) -> bool {
     let is_description = path == DESCRIPTION_DROP_IN && parse_directives(text).iter().all(|it| it.key == "Description");
-    is_description || binaries::is_own_drop_in(path, text) || data_move::is_guard(path, text)
+    is_description
+        || binaries::is_own_drop_in(path, text)
+        || etcd_drop_in::is_own(path, text)
+        || data_move::is_guard(path, text)
 }
 
 /// Whether the drop-in can make systemd skip its unit, other than before the first boot.

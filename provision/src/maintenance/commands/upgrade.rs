@@ -21,6 +21,7 @@ use crate::desired::{ARCHIVE_UNIT, PKI_UNIT};
 use crate::exit_code::Exit;
 use crate::host::has_data;
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
+use crate::host::server::etcd_drop_in;
 use crate::host::{
     Host, HostError, PreviousServer, RealHost, ServerBinary, UnitAction, remove_binaries_except, systemd,
 };
@@ -96,6 +97,9 @@ pub(crate) fn run(
     let configuration = configuration(global, WhenMissing::Refuse)?;
     let spec = &configuration.spec;
     let endpoint = MemberAddress::local(spec);
+    if etcd_drop_in::exists() {
+        return keep_etcd(arguments.plan, &endpoint, output);
+    }
     let installed = PathBuf::from(paths::SERVER_BINARY);
     let new = if arguments.back {
         previous_binary()?
@@ -234,6 +238,25 @@ pub(crate) fn run(
         ));
     }
     Ok(Exit::Done)
+}
+
+/// The operator has chosen etcd, so a new package only brings a new `provision`.
+fn keep_etcd(is_plan: bool, endpoint: &MemberAddress, output: &Output) -> Result<Exit, CommandError> {
+    let has_outdated_services = restart_outdated_services(is_plan, output)?;
+    let version = MemberClient::status_at(endpoint)?.version;
+    output.line(&format!(
+        "This host's member keeps running etcd {version}. To run holdfast: {}",
+        shell_command!["provision", "adopt"]
+    ));
+    output.result(ServerVersion {
+        changed: has_outdated_services && !is_plan,
+        version,
+    });
+    Ok(if has_outdated_services && is_plan {
+        Exit::ChangesPending
+    } else {
+        Exit::Done
+    })
 }
 
 fn refuse_too_old(server: &ServerBinary) -> Result<(), CommandError> {

@@ -24,7 +24,7 @@ pub(crate) struct IssueArguments {
     /// Only these certificates; defaults to all four of a host
     #[arg(long, value_name = "ROLE")]
     role: Vec<LeafRole>,
-    /// The client's user, which --role client requires; root has full access
+    /// The client's user, which --role client requires; root has full access, and with '' the client needs a password
     #[arg(long, value_name = "NAME")]
     common_name: Option<String>,
     /// How long the certificates are valid; the default is tls.validity

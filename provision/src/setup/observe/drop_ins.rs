@@ -11,6 +11,7 @@ use serde_json::json;
 use super::unit_overrides::Override;
 use crate::config::{flag_of_variable, setting_of_flag};
 use crate::host::records::deployed;
+use crate::host::server::etcd_drop_in;
 use crate::host::{DropInSetting, EtcdProcess, ServerTool, ToolError, server_drop_ins};
 use crate::invocation::prepare::PreparedTarget;
 use crate::paths::{CLUSTER_FILE, ENVIRONMENT_FILE, SERVER_BINARY};
@@ -70,7 +71,7 @@ pub(super) fn ineffective(prepared: &PreparedTarget) -> Vec<Override> {
         .skip(1)
         .map(|it| it.value.clone())
         .collect();
-    if !prepared.facts.is_live() || theirs.is_empty() && arguments.is_empty() {
+    if !prepared.facts.is_live() || etcd_drop_in::exists() || theirs.is_empty() && arguments.is_empty() {
         return overrides;
     }
     let names = theirs.iter().map(|it| (it.name.clone(), it.value.clone()));

@@ -7,7 +7,7 @@ use super::HostStatus;
 use crate::client::MemberHealth;
 use crate::config::ByteSize;
 use crate::desired::REPAIR_TIMER;
-use crate::diagnosis::observation::{Conditions, Observed, Response, Unit};
+use crate::diagnosis::observation::{Conditions, ETCD_VERSION_PREFIX, Observed, Response, Unit};
 use crate::diagnosis::{DiskLoss, Observation, State};
 use crate::host::maintenance::describe_last_reclaim;
 use crate::maintenance::fragmentation;
@@ -153,6 +153,7 @@ impl Rows<'_> {
         let (server, provision) = (&extended.server_version, version::current());
         let text = match server {
             Some(server) if server == provision => format!("holdfast and provision {provision}"),
+            Some(etcd) if etcd.starts_with(ETCD_VERSION_PREFIX) => format!("{etcd}, provision {provision}"),
             Some(server) => format!("holdfast {server}, provision {provision}"),
             None => format!("provision {provision}"),
         };
