@@ -79,7 +79,6 @@ const AUTHENTICATION_COMMANDS: &[(&str, &str)] = &[
 const OFFLINE_COMMANDS: &[&str] = &[
     "holdfast --help",
     "holdfast snapshot status backup.db -w table",
-    "holdfast snapshot restore incident.db --data-dir copy.etcd",
     "holdfast snapshot restore backup.db --data-dir restored.etcd --bump-revision 1000000000 --mark-compacted",
     "holdfast check --data-dir /var/lib/holdfast",
     "holdfast hashkv --data-dir /var/lib/holdfast",

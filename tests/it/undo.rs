@@ -10,7 +10,7 @@ use holdfast_tests::assertions::assert_contains;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::retry;
 use holdfast_tests::etcdctl::etcdctl;
-use holdfast_tests::fixture::PRODUCTION;
+use holdfast_tests::fixture::{Fixture, PRODUCTION};
 use holdfast_tests::member::Product;
 use holdfast_tests::offline_tool::{CommandOutput, command, run};
 use holdfast_tests::ports::free_port;
@@ -22,6 +22,8 @@ use serde_json::{Value, json};
 
 use crate::configuration::Server;
 use crate::history::{PRODUCTS, delete, run_tool, without_times};
+
+const ONE_MEMBER: Fixture = PRODUCTION.single_member("the tool selects the keys, on any number of members");
 
 async fn content(client: &Client) -> BTreeMap<Bytes, Bytes> {
     client
@@ -100,6 +102,10 @@ async fn undo_restores_any_revision() {
             let revision = revision.to_string();
             let undo = ["undo", "k/", "--prefix", "--to-revision", &revision];
             let before = content(&client).await;
+            if before.is_empty() && then.is_empty() {
+                run_tool(&member, &undo).failure(2);
+                continue;
+            }
             let output = run_tool(&member, &undo).success();
             assert_eq!(content(&client).await, before, "a plan changes nothing: {output}");
             let output = run_tool(&member, &[&undo[..], &["--yes"]].concat()).success();
@@ -151,6 +157,10 @@ async fn undo_plan_lists_keys_totals_and_command_with_plan_revision() {
         ("/a --to-revision=3 --plan-revision=99", 1, "future revision"),
         ("/a --to-revision=3 --plan-revision=2", 2, "is before"),
         ("/ --to-revision=3 --yes", 2, "add --prefix"),
+        ("/x --to-revision=3", 2, "the key /x does not exist, and did not"),
+        ("/x --prefix --to-revision=3", 2, "no key has the prefix /x, and none"),
+        ("--namespace=x --to-revision=3", 2, "the namespace x had no key"),
+        ("--namespace=x/y --to-revision=3", 2, "only lowercase letters"),
     ] {
         let arguments: Vec<_> = ["undo"].into_iter().chain(arguments.split(' ')).collect();
         let error = run_tool(&member, &arguments).failure(code);
@@ -161,6 +171,8 @@ async fn undo_plan_lists_keys_totals_and_command_with_plan_revision() {
     assert_eq!(keys(&client).await, ["/changed", "/deleted", "/it's"]);
     let diff = run_tool(&member, &["diff", "/d", "--since-revision=3"]).success();
     assert!(diff.starts_with("0 keys differ"), "{diff}");
+    let plan = run_tool(&member, &["undo", "/d", "--prefix", "--to-revision=3"]).success();
+    assert_contains(&plan, "the keys are unchanged");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -323,6 +335,82 @@ async fn undo_restores_compacted_keys_from_a_snapshot() {
     std::fs::write(file, bytes).expect("written");
     let error = run_tool(&member, &undo).failure(3);
     assert_contains(&error, "is damaged");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn undo_reads_an_earlier_revision_of_a_snapshot() {
+    let member = ONE_MEMBER.start(Product::subject()).await;
+    let client = member.client();
+    put(&client, "/a", "old").await;
+    let good = put(&client, "/a", "good").await;
+    client.compact(good).await.expect("compacted");
+    delete_all(&client).await;
+    let file = member.dir().sibling_path("incident.db");
+    let file = file.to_str().expect("UTF-8");
+    run_tool(&member, &["snapshot", "save", file]).success();
+    client.compact(put(&client, "/b", "").await).await.expect("compacted");
+
+    let undo = |flags: &[&str]| run_tool(&member, &[&["undo", "/a", "--from-snapshot", file], flags].concat());
+    assert_contains(&undo(&[]).failure(2), "--to-revision reads the snapshot");
+    for outside in ["--to-revision=2", "--to-revision=5"] {
+        assert_contains(&undo(&[outside]).failure(2), "has the revisions from 3 to 4");
+    }
+    assert_contains(&undo(&["--to=1m"]).failure(2), "cannot be used with");
+    run_suggested_command(&undo(&["--to-revision=3"]).success()).success();
+    assert_eq!(content(&client).await[&b"/a"[..]], "good");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn undo_of_a_namespace_writes_only_its_objects_and_warns_of_the_controllers() {
+    let member = ONE_MEMBER.start(Product::subject()).await;
+    let client = member.client();
+    let own = [
+        "namespaces/shop",
+        "replicasets/shop/web",
+        "pods/shop/web",
+        "services/specs/shop/web",
+        "example.com/widgets/shop/web",
+    ];
+    // The first page of the scan has only objects of another namespace.
+    let first_page = (0..110).map(|number| format!("configmaps/other/{number}"));
+    let others = ["example.com/gadgets/shop", "nodes/shop", "pods/shop-2/web"];
+    let mut before = 0;
+    for key in first_page.chain(others.into_iter().chain(own).map(str::to_owned)) {
+        before = put(&client, &format!("/registry/{key}"), "object").await;
+    }
+    delete_all(&client).await;
+
+    let target = format!("--to-revision={before}");
+    let plan = run_tool(&member, &["undo", "--namespace=shop", &target]).success();
+    assert_contains(&plan, "Stop kube-controller-manager");
+    run_suggested_command(&plan).success();
+    let mut expected = own.map(|key| format!("/registry/{key}"));
+    expected.sort();
+    assert_eq!(keys(&client).await, expected);
+
+    let plan = json(&run_tool(&member, &["undo", "/", "--prefix", &target, "-w", "json"]));
+    assert_contains(plan["warning"].as_str().expect("a warning"), "kube-controller-manager");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn undo_of_a_namespace_never_leaves_it_terminating_or_missing() {
+    // An object whose `metadata.deletionTimestamp` is 60.
+    const TERMINATING: &str = "k8s\0\x12\x06\x0a\x04\x4a\x02\x08\x3c";
+    let member = ONE_MEMBER.start(Product::subject()).await;
+    let client = member.client();
+    put(&client, "/own/namespaces/shop", "active").await;
+    let active = put(&client, "/own/pods/shop/web", "pod").await;
+    let deleted = put(&client, "/own/namespaces/shop", TERMINATING).await;
+    delete(&client, "/own/pods/shop/web").await;
+
+    let undo = |revision: i64, flag| {
+        let target = format!("--to-revision={revision}");
+        run_tool(&member, &["undo", "/own", "--namespace=shop", &target, flag])
+    };
+    assert_contains(&undo(1, "--yes").failure(2), "had no key at revision 1;");
+    assert_contains(&undo(deleted, "--yes").failure(2), "before 1970-01-01T00:01:00Z");
+    assert_contains(&undo(active, "--only-deleted").failure(2), "would stay Terminating");
+    assert_contains(&undo(active, "--yes").success(), "Undone: 2 of 2 keys");
 }
 
 /// The leader, to which the tool is connected, dies while the tool waits for the confirmation.

@@ -69,7 +69,8 @@ impl<'a> ChangePages<'a> {
             newest: response.header.map_or(0, |header| header.revision),
         });
         self.next = response.next.filter(|next| next.revision <= self.last_revision);
-        (response.changes).retain(|change| pair(change).is_some_and(|pair| pair.mod_revision <= self.last_revision));
+        let is_selected = |pair: &KeyValue| pair.mod_revision <= self.last_revision && self.keys.selects(&pair.key);
+        response.changes.retain(|change| pair(change).is_some_and(is_selected));
         Ok(Some(response.changes))
     }
 }

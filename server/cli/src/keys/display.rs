@@ -3,7 +3,8 @@
 use std::fmt::Write as _;
 
 use holdfast_server::console;
-use prost::Message;
+
+use super::kubernetes;
 
 /// How much of a value is shown: characters for a text value, bytes for a binary value.
 const TEXT_CHARS_MAX: usize = 120;
@@ -47,8 +48,8 @@ pub(super) fn versions(old: &[u8], new: &[u8]) -> (String, String) {
 
 fn format_value_from(bytes: &[u8], start: usize) -> String {
     let size = bytes.len();
-    if let Some(object) = kubernetes_object(bytes) {
-        return format!("{object} ({size} bytes)");
+    if let Some(object) = kubernetes::describe(bytes) {
+        return format!("{} ({size} bytes)", escaped(&object));
     }
     let (shown, is_whole) = match std::str::from_utf8(bytes) {
         Ok(text) if !text.contains('\0') => {
@@ -82,44 +83,6 @@ fn escaped(text: &str) -> String {
         }
     }
     escaped
-}
-
-/// The fields of Kubernetes' `runtime.Unknown` that name an object.
-#[derive(Message)]
-struct Envelope {
-    #[prost(message, tag = "1")]
-    type_meta: Option<TypeMeta>,
-    #[prost(message, tag = "2")]
-    object: Option<Object>,
-}
-
-#[derive(Message)]
-struct TypeMeta {
-    #[prost(string, tag = "2")]
-    kind: String,
-}
-
-#[derive(Message)]
-struct Object {
-    #[prost(message, tag = "1")]
-    metadata: Option<ObjectMeta>,
-}
-
-#[derive(Message)]
-struct ObjectMeta {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(string, tag = "3")]
-    namespace: String,
-}
-
-/// The kind and name of an object in Kubernetes' Protobuf encoding: "Pod default/web".
-fn kubernetes_object(bytes: &[u8]) -> Option<String> {
-    let envelope = Envelope::decode(bytes.strip_prefix(b"k8s\0")?).ok()?;
-    let kind = envelope.type_meta?.kind;
-    let ObjectMeta { name, namespace } = envelope.object?.metadata?;
-    let slash = if namespace.is_empty() { "" } else { "/" };
-    Some(escaped(&format!("{kind} {namespace}{slash}{name}")))
 }
 
 #[cfg(test)]

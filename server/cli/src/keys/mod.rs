@@ -6,6 +6,7 @@ pub(super) mod diff;
 pub(super) mod disk_usage;
 pub(super) mod display;
 pub(super) mod history;
+pub(super) mod kubernetes;
 pub(super) mod pages;
 mod times;
 mod watch_history;
@@ -20,6 +21,7 @@ use tonic::Status;
 
 use super::client::{ClientArguments, Connection};
 use super::{CommandError, time_format};
+use kubernetes::Namespace;
 
 /// etcd's error text for a compacted revision.
 const COMPACTED: &str = "required revision has been compacted";
@@ -30,6 +32,8 @@ pub(super) struct KeySelector {
     key: Vec<u8>,
     /// The end of the range; empty for one key.
     end: Vec<u8>,
+    /// Narrows the range to these keys.
+    namespace: Option<Namespace>,
 }
 
 impl KeySelector {
@@ -39,7 +43,25 @@ impl KeySelector {
         } else {
             (key.as_bytes().to_vec(), Vec::new())
         };
-        KeySelector { key, end }
+        let namespace = None;
+        KeySelector { key, end, namespace }
+    }
+
+    pub(super) fn of_namespace(namespace: Namespace) -> KeySelector {
+        let (key, end) = prefix_range(namespace.prefix());
+        let namespace = Some(namespace);
+        KeySelector { key, end, namespace }
+    }
+
+    /// Whether a key of the range is selected.
+    fn selects(&self, key: &[u8]) -> bool {
+        self.namespace.as_ref().is_none_or(|namespace| namespace.contains(key))
+    }
+
+    /// Where a scan of the range continues after `key`.
+    fn next_after(&self, key: &[u8]) -> Vec<u8> {
+        let skipped = self.namespace.as_ref().and_then(|namespace| namespace.skip_from(key));
+        skipped.unwrap_or_else(|| [key, &[0]].concat())
     }
 
     pub(super) fn range(&self) -> KeyRange {
@@ -50,6 +72,7 @@ impl KeySelector {
         KeySelector {
             key: key.to_vec(),
             end: Vec::new(),
+            namespace: None,
         }
     }
 }

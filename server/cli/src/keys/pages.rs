@@ -20,6 +20,7 @@ const PAGE_BYTES: usize = 4 << 20;
 
 /// The pairs of a range at one revision, in key order. The caller's `fetch` answers each request for a page.
 pub(crate) struct PagedRange {
+    keys: KeySelector,
     page: VecDeque<KeyValue>,
     /// The request for the next page, or `None` after the last one.
     next: Option<RangeRequest>,
@@ -40,6 +41,7 @@ impl PagedRange {
             ..Default::default()
         };
         let mut range = PagedRange {
+            keys: keys.clone(),
             page: VecDeque::new(),
             next: Some(first),
             revision,
@@ -65,26 +67,25 @@ impl PagedRange {
         &mut self,
         mut fetch: impl AsyncFnMut(RangeRequest) -> Result<RangeResponse, E>,
     ) -> Result<(), E> {
-        let Some(mut request) = self.next.take_if(|_| self.page.is_empty()) else {
-            return Ok(());
-        };
-        request.revision = self.revision;
-        let response = fetch(request.clone()).await?;
-        if self.revision == 0 {
-            self.revision = response.header.map_or(0, |header| header.revision);
-        }
+        while let Some(mut request) = self.next.take_if(|_| self.page.is_empty()) {
+            request.revision = self.revision;
+            let response = fetch(request.clone()).await?;
+            if self.revision == 0 {
+                self.revision = response.header.map_or(0, |header| header.revision);
+            }
 
-        if response.more
-            && let Some(last) = response.kvs.last()
-        {
-            // Continue at the smallest possible key after the last key that was read.
-            request.key = [&last.key[..], &[0]].concat().into();
-            let bytes: usize = response.kvs.iter().map(|pair| pair.value.len()).sum();
-            let fitting = PAGE_BYTES * response.kvs.len() / bytes.max(1);
-            request.limit = i64::try_from(fitting).map_or(PAGE_KEYS_MAX, |keys| keys.clamp(1, PAGE_KEYS_MAX));
-            self.next = Some(request);
+            if response.more
+                && let Some(last) = response.kvs.last()
+            {
+                request.key = self.keys.next_after(&last.key).into();
+                let bytes: usize = response.kvs.iter().map(|pair| pair.value.len()).sum();
+                let fitting = PAGE_BYTES * response.kvs.len() / bytes.max(1);
+                request.limit = i64::try_from(fitting).map_or(PAGE_KEYS_MAX, |keys| keys.clamp(1, PAGE_KEYS_MAX));
+                self.next = Some(request);
+            }
+            self.page = response.kvs.into();
+            self.page.retain(|pair| self.keys.selects(&pair.key));
         }
-        self.page = response.kvs.into();
         Ok(())
     }
 }

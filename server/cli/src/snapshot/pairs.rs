@@ -1,11 +1,12 @@
-//! Reads the current keys of a backup.
+//! Reads the keys of a backup.
 
 use std::any::Any;
 use std::num::NonZeroUsize;
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use holdfast_server::for_tools::wire;
-use mvcc::{RangeQuery, View};
+use mvcc::{RangeQuery, Revision, View};
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use state_machine::key_range;
 use storage::disk::real::RealDisk;
@@ -38,13 +39,16 @@ impl SnapshotKeys {
         })
     }
 
-    pub(crate) fn revision(&self) -> i64 {
-        self.view.revision().0
+    /// The revisions that can be read.
+    pub(crate) fn revisions(&self) -> RangeInclusive<i64> {
+        let oldest = self.view.compact_revision().map_or(1, |revision| revision.0.max(1));
+        oldest..=self.view.revision().0
     }
 
-    /// Answers a request for a page of keys.
+    /// Answers a request for a page of keys at one of those revisions.
     pub(crate) fn page(&self, request: RangeRequest) -> Result<RangeResponse, CommandError> {
         let query = RangeQuery {
+            revision: Some(Revision(request.revision)),
             limit: usize::try_from(request.limit).ok().and_then(NonZeroUsize::new),
             ..RangeQuery::new(key_range(request.key, request.range_end))
         };

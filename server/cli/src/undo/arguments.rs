@@ -9,6 +9,7 @@ use clap::{ArgGroup, value_parser};
 
 use crate::client::ClientArguments;
 use crate::keys::KeySelector;
+use crate::keys::kubernetes::{self, Namespace};
 use crate::output_format::TextOrJson;
 use crate::time_format;
 
@@ -19,21 +20,25 @@ use crate::time_format;
 /// and the exit code is then 1. With a revision or a snapshot, it works with etcd, too.
 #[derive(clap::Args)]
 #[command(after_help = time_format::EXAMPLES)]
-#[command(group = ArgGroup::new("target").required(true))]
+#[command(group = ArgGroup::new("target").required(true).multiple(true))]
 pub(crate) struct Arguments {
-    /// The key.
-    #[arg(value_name = "KEY")]
-    pub(super) name: OsString,
+    /// The key. With --namespace, the API server's --etcd-prefix, if that is not /registry.
+    #[arg(value_name = "KEY", required_unless_present = "namespace")]
+    name: Option<OsString>,
     /// All keys that begin with KEY.
     #[arg(long)]
     pub(super) prefix: bool,
+    /// A namespace of Kubernetes, with all objects in it.
+    #[arg(long, value_name = "NAME", value_parser = namespace_name)]
+    pub(super) namespace: Option<String>,
     /// The time to go back to; see the examples below.
-    #[arg(long, value_name = "TIME", group = "target")]
+    #[arg(long, value_name = "TIME", group = "target", conflicts_with_all = ["to_revision", "from_snapshot"])]
     pub(super) to: Option<String>,
     /// The revision to go back to; `holdfast history KEY` shows them.
     #[arg(long, value_name = "N", group = "target")]
     pub(super) to_revision: Option<i64>,
-    /// Go back to the keys in a file from `holdfast snapshot save` or `holdfast snapshot replay`.
+    /// Go back to the keys in a file from `holdfast snapshot save` or `holdfast snapshot replay`; with --to-revision, to
+    /// an earlier revision of that file.
     #[arg(long, value_name = "FILE", group = "target")]
     pub(super) from_snapshot: Option<String>,
     /// Repeat the plan that was made at this revision; keys that were written later are skipped.
@@ -66,8 +71,23 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
+    pub(super) fn key(&self) -> &OsStr {
+        self.name.as_deref().unwrap_or(kubernetes::DEFAULT_PREFIX.as_ref())
+    }
+
+    pub(super) fn namespace(&self) -> Option<Namespace> {
+        Some(Namespace::new(self.key().as_bytes(), self.namespace.as_ref()?))
+    }
+
+    pub(super) fn is_one_key(&self) -> bool {
+        !self.prefix && self.namespace.is_none()
+    }
+
     pub(super) fn keys(&self) -> KeySelector {
-        KeySelector::new(&self.name, self.prefix)
+        match self.namespace() {
+            Some(namespace) => KeySelector::of_namespace(namespace),
+            None => KeySelector::new(self.key(), self.prefix),
+        }
     }
 
     pub(super) fn excludes(&self, key: &[u8]) -> bool {
@@ -84,10 +104,11 @@ impl Arguments {
         if self.prefix {
             words.push("--prefix".to_owned());
         }
-        words.push(match &self.from_snapshot {
-            Some(file) => flag("from-snapshot", file),
-            None => format!("--to-revision {to_revision}"),
-        });
+        words.extend(self.namespace.iter().map(|name| flag("namespace", name)));
+        words.extend(self.from_snapshot.iter().map(|file| flag("from-snapshot", file)));
+        if self.from_snapshot.is_none() || self.to_revision.is_some() {
+            words.push(format!("--to-revision {to_revision}"));
+        }
         words.extend(self.exclude.iter().map(|prefix| flag("exclude", prefix)));
         if self.only_deleted {
             words.push("--only-deleted".to_owned());
@@ -100,12 +121,23 @@ impl Arguments {
         if self.write_out == TextOrJson::Json {
             words.push("-w json".to_owned());
         }
-        let (key, flags) = (shell_quote(&self.name), words.join(" "));
-        if self.name.as_bytes().starts_with(b"-") {
-            format!("holdfast undo {flags} {pin} -- {key}")
-        } else {
-            format!("holdfast undo {key} {flags} {pin}")
+        let flags = words.join(" ");
+        match &self.name {
+            None => format!("holdfast undo {flags} {pin}"),
+            Some(key) if key.as_bytes().starts_with(b"-") => {
+                format!("holdfast undo {flags} {pin} -- {}", shell_quote(key))
+            }
+            Some(key) => format!("holdfast undo {} {flags} {pin}", shell_quote(key)),
         }
+    }
+}
+
+fn namespace_name(name: &str) -> Result<String, &'static str> {
+    let is_allowed = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-';
+    if !name.is_empty() && name.chars().all(is_allowed) {
+        Ok(name.to_owned())
+    } else {
+        Err("the name of a namespace has only lowercase letters, digits and hyphens")
     }
 }
 

@@ -17,6 +17,7 @@ use super::plan::{Plan, State, Step};
 use super::session::Session;
 use crate::CommandError;
 use crate::client::Connection;
+use crate::keys::kubernetes::Namespace;
 use crate::keys::{display, pages};
 
 /// Maximum keys and bytes per transaction, chosen to stay below etcd's default limits. Batches are also kept small
@@ -27,12 +28,23 @@ pub(super) const BATCH_BYTES_MAX: usize = 256 << 10;
 const PROGRESS_KEYS_MIN: usize = 1_000;
 
 /// Executes the pending steps and records their states. The states are recorded even if the run fails halfway.
-pub(super) async fn run(session: &mut Session<'_>, plan: &mut Plan) -> Result<(), CommandError> {
+pub(super) async fn run(
+    session: &mut Session<'_>,
+    plan: &mut Plan,
+    namespace: Option<&Namespace>,
+) -> Result<(), CommandError> {
     let mut steps: Vec<&mut Step> = plan
         .steps
         .iter_mut()
         .filter(|step| step.state == State::Pending)
         .collect();
+    if let Some(namespace) = namespace.map(Namespace::key) {
+        // Owners are older than their dependents. The Namespace object comes last, because the API server lets no
+        // controller create objects in a missing namespace, where they would take the place of the old ones.
+        let created = |step: &Step| step.desired.as_ref().map(|pair| pair.create_revision);
+        steps.sort_by_key(|step| (step.key == namespace && step.observed_revision == 0, created(step)));
+    }
+
     let total = steps.len();
     let (mut keys_max, mut bytes_max) = (BATCH_KEYS_MAX, BATCH_BYTES_MAX);
     // The size of the next batch: halved after a conflict, doubled after a success.

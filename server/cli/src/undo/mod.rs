@@ -6,6 +6,7 @@
 
 mod arguments;
 mod execute;
+mod namespace;
 mod plan;
 mod quota;
 mod report;
@@ -24,7 +25,7 @@ use super::keys::pages::{self, KeyVersions, PagedRange};
 use super::keys::{self, KeySelector, changes, display};
 use super::output_format::{TextOrJson, pluralize};
 use super::snapshot::SnapshotKeys;
-use super::{CommandError, ToolExit};
+use super::{CommandError, ToolExit, time_format};
 pub(crate) use arguments::Arguments;
 use plan::{Plan, State};
 use report::Report;
@@ -43,8 +44,15 @@ impl Target {
     async fn resolve(arguments: &Arguments) -> Result<Target, CommandError> {
         if let Some(path) = &arguments.from_snapshot {
             let snapshot = SnapshotKeys::open(path.as_ref())?;
+            let (oldest, newest) = snapshot.revisions().into_inner();
+            let revision = arguments.to_revision.unwrap_or(newest);
+            if !(oldest..=newest).contains(&revision) {
+                return Err(CommandError::usage(format!(
+                    "--to-revision {revision}: {path} has the revisions from {oldest} to {newest}"
+                )));
+            }
             return Ok(Target {
-                revision: snapshot.revision(),
+                revision,
                 second: arguments.snapshot_time,
                 snapshot: Some(snapshot),
             });
@@ -56,6 +64,31 @@ impl Target {
             second,
             snapshot: None,
         })
+    }
+
+    /// Such as "revision 7 of the snapshot".
+    fn describe(&self) -> String {
+        let time = self.second.map(time_format::format_with_age);
+        format!(
+            "{}revision {}{}",
+            time.map_or_else(String::new, |time| format!("{time}, ")),
+            self.revision,
+            self.snapshot.as_ref().map_or("", |_| " of the snapshot"),
+        )
+    }
+
+    /// How to find a target that has the `keys`, which are given as on a command line.
+    fn advice(&self, arguments: &Arguments, keys: &str) -> String {
+        match &self.snapshot {
+            None => format!("`holdfast history {keys}` shows the changes"),
+            Some(_) if arguments.snapshot_time.is_some() => {
+                format!("`provision backup history {keys}` shows the changes")
+            }
+            Some(snapshot) => {
+                let (oldest, newest) = snapshot.revisions().into_inner();
+                format!("--to-revision reads the snapshot at any revision from {oldest} to {newest}")
+            }
+        }
     }
 
     async fn page(&self, session: &mut Session<'_>, request: RangeRequest) -> Result<RangeResponse, CommandError> {
@@ -94,7 +127,7 @@ async fn undo(arguments: &Arguments) -> Result<(), CommandError> {
             quota::check(&mut session, &plan).await?;
         }
         is_executed = true;
-        let result = execute::run(&mut session, &mut plan).await;
+        let result = execute::run(&mut session, &mut plan, arguments.namespace().as_ref()).await;
         result.map_err(|failure| failure.with_advice(&report.resume_hint()))
     };
     let result = result.await;
@@ -124,21 +157,27 @@ async fn make_plan(session: &mut Session<'_>, arguments: &Arguments, target: &Ta
             target.revision
         )));
     }
-    let (mut plan, has_keys) = compare(session, arguments, target, &keys, pinned).await?;
+    let mut plan = compare(session, arguments, target, &keys, pinned).await?;
     let revision = plan.revision;
-    if plan.steps.is_empty() && !arguments.prefix {
+    if plan.steps.is_empty() && arguments.is_one_key() {
         let below = count_under_prefix(session, arguments, target, revision).await;
         let text = format!(
             "{} with the prefix {} changed; add --prefix to undo that",
             pluralize(below, "key"),
-            display::key(arguments.name.as_encoded_bytes())
+            display::key(arguments.key().as_encoded_bytes())
         );
         match below {
             0 => {}
-            _ if !has_keys => return Err(CommandError::usage(text)),
+            _ if plan.has_no_keys() => return Err(CommandError::usage(text)),
             _ => print_error(&format!("note: {text}")),
         }
     }
+    if let Some(namespace) = arguments.namespace() {
+        namespace::check(session, arguments, target, &plan, &namespace).await?;
+    } else if plan.has_no_keys() {
+        return Err(no_keys_error(arguments, target));
+    }
+
     for lease in plan.leases() {
         if !is_lease_alive(session, lease).await? {
             plan.skip_lease(lease);
@@ -154,21 +193,32 @@ async fn make_plan(session: &mut Session<'_>, arguments: &Arguments, target: &Ta
     Ok(plan)
 }
 
-/// The number of keys that --prefix would add to the plan; 0 if the user may not read them.
-async fn count_under_prefix(session: &mut Session<'_>, arguments: &Arguments, target: &Target, revision: i64) -> usize {
-    let keys = KeySelector::new(&arguments.name, true);
-    let compared = compare(session, arguments, target, &keys, revision).await;
-    compared.map_or(0, |(plan, _)| plan.steps.len())
+fn no_keys_error(arguments: &Arguments, target: &Target) -> CommandError {
+    let key = display::key(arguments.key().as_encoded_bytes());
+    let (what, prefix_flag) = if arguments.prefix {
+        (format!("no key has the prefix {key}, and none had it"), " --prefix")
+    } else {
+        (format!("the key {key} does not exist, and did not exist"), "")
+    };
+    let advice = target.advice(arguments, &format!("{key}{prefix_flag}"));
+    CommandError::usage(format!("{what} at {}; check the spelling; {advice}", target.describe()))
 }
 
-/// Plans the steps from the keys at `revision` (0 for the newest) to the target. Also returns whether either has a key.
+/// The number of keys that --prefix would add to the plan; 0 if the user may not read them.
+async fn count_under_prefix(session: &mut Session<'_>, arguments: &Arguments, target: &Target, revision: i64) -> usize {
+    let keys = KeySelector::new(arguments.key(), true);
+    let compared = compare(session, arguments, target, &keys, revision).await;
+    compared.map_or(0, |plan| plan.steps.len())
+}
+
+/// Plans the steps from the keys at `revision` (0 for the newest) to the target.
 async fn compare(
     session: &mut Session<'_>,
     arguments: &Arguments,
     target: &Target,
     keys: &KeySelector,
     revision: i64,
-) -> Result<(Plan, bool), CommandError> {
+) -> Result<Plan, CommandError> {
     let observe = async |session: &mut Session<'_>, request: RangeRequest| {
         let advice = "later writes can no longer be told apart, so a plan at the present revision reverts them too; \
                       use --exclude for the keys to keep";
@@ -181,16 +231,15 @@ async fn compare(
     .await?;
     let mut observed = PagedRange::open(keys, revision, async |request| observe(session, request).await).await?;
 
-    let (mut plan, mut has_keys) = (Plan::new(observed.revision()), false);
+    let mut plan = Plan::new(observed.revision());
     while let Some(versions) = KeyVersions::take(&mut desired, &mut observed) {
-        has_keys = true;
         plan.add(&versions, arguments);
         desired
             .refill(async |request| target.page(session, request).await)
             .await?;
         observed.refill(async |request| observe(session, request).await).await?;
     }
-    Ok((plan, has_keys))
+    Ok(plan)
 }
 
 async fn is_lease_alive(session: &mut Session<'_>, id: i64) -> Result<bool, CommandError> {

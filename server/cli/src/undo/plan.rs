@@ -7,6 +7,7 @@ use proto::mvccpb::KeyValue;
 
 use super::arguments::Arguments;
 use crate::keys::changes::ChangeOrigin;
+use crate::keys::kubernetes;
 use crate::keys::pages::{KeyVersions, detached, is_same};
 
 pub(super) struct Plan {
@@ -16,6 +17,10 @@ pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
     /// The number of keys that differ but that --exclude or --only-deleted leaves out.
     pub(super) excluded: usize,
+    /// Whether the target has any of the selected keys.
+    pub(super) has_target_keys: bool,
+    /// Whether a step concerns an object of Kubernetes.
+    pub(super) has_kubernetes_objects: bool,
     /// Keys that needed no step, but were written after the plan revision.
     pub(super) written_later: BTreeSet<Bytes>,
     /// The last change of each key up to the plan revision, if the server knows it.
@@ -80,6 +85,8 @@ impl Plan {
             revision,
             steps: Vec::new(),
             excluded: 0,
+            has_target_keys: false,
+            has_kubernetes_objects: false,
             written_later: BTreeSet::new(),
             last_changes: HashMap::new(),
         }
@@ -87,24 +94,30 @@ impl Plan {
 
     /// Adds the step from a key's state at the plan revision to that in the target. Keys must come in order.
     pub(super) fn add(&mut self, versions: &KeyVersions, arguments: &Arguments) {
+        let (desired, seen) = (versions.then.as_ref(), versions.now.as_ref());
+        self.has_target_keys |= desired.is_some();
         if versions.is_same() {
             return;
         }
-        let (desired, seen) = (versions.then.as_ref(), versions.now.as_ref());
         if arguments.excludes(&versions.key) || (arguments.only_deleted && seen.is_some()) {
             self.excluded += 1;
             return;
         }
-        let is_leased = desired.into_iter().chain(seen).any(|pair| pair.lease != 0);
+        let pairs = || desired.into_iter().chain(seen);
+        let is_skipped = pairs().any(|pair| pair.lease != 0) && !arguments.include_leased;
+        let is_in_namespace = arguments.namespace.is_some();
+        // In a namespace only Events have leases. They expire anyway, and would fill most of the plan.
+        if is_skipped && is_in_namespace {
+            return;
+        }
+
+        self.has_kubernetes_objects |=
+            is_in_namespace || pairs().any(|pair| kubernetes::is_object(&pair.key, &pair.value));
         self.steps.push(Step {
             key: Bytes::copy_from_slice(&versions.key),
             observed_revision: seen.map_or(0, |pair| pair.mod_revision),
             desired: desired.map(detached),
-            state: if is_leased && !arguments.include_leased {
-                State::Leased
-            } else {
-                State::Pending
-            },
+            state: if is_skipped { State::Leased } else { State::Pending },
         });
     }
 
@@ -118,6 +131,11 @@ impl Plan {
             Bytes::new()
         };
         (has_step || is_later).then(|| detached(&KeyValue { value, ..current }))
+    }
+
+    /// Whether the target and the present both lack all selected keys.
+    pub(super) fn has_no_keys(&self) -> bool {
+        !self.has_target_keys && self.steps.is_empty() && self.excluded == 0
     }
 
     pub(super) fn pending(&self) -> impl Iterator<Item = &Step> {

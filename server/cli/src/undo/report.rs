@@ -14,6 +14,9 @@ use crate::output_format::pluralize;
 use crate::{CommandError, time_format};
 
 const WRITTEN_LATER: &str = "written after the plan";
+/// The garbage collector remembers the UIDs of deleted owners, and takes their dependents for orphans.
+const STOP_CONTROLLERS: &str = "Stop kube-controller-manager on all control plane nodes before this plan is executed, \
+                                and start it afterwards. While it runs, it may delete or replace the restored objects.";
 
 pub(super) struct Report<'a> {
     target: &'a Target,
@@ -27,10 +30,10 @@ pub(super) struct Report<'a> {
 impl<'a> Report<'a> {
     pub(super) fn new(arguments: &Arguments, target: &'a Target, revision: i64) -> Report<'a> {
         let command = arguments.pinned_command(target.revision, revision);
-        let subject = if arguments.prefix {
-            "the keys are"
-        } else {
+        let subject = if arguments.is_one_key() {
             "this one key is"
+        } else {
+            "the keys are"
         };
         Report {
             target,
@@ -41,13 +44,9 @@ impl<'a> Report<'a> {
 
     /// Formats the plan: the target, one line for each key, and the totals.
     pub(super) fn plan(&self, plan: &Plan) -> String {
-        let time = self.target.second.map(time_format::format_with_age);
-        let snapshot = self.target.snapshot.as_ref();
         let mut text = format!(
-            "Back to {}revision {}{}; planned at revision {}\n",
-            time.map_or_else(String::new, |time| format!("{time}, ")),
-            self.target.revision,
-            snapshot.map_or("", |_| " of the snapshot"),
+            "Back to {}; planned at revision {}\n",
+            self.target.describe(),
             plan.revision
         );
         for step in &plan.steps {
@@ -79,6 +78,9 @@ impl<'a> Report<'a> {
         }
         if plan.count(State::Leased) > 0 {
             text += "\nKeys with a lease are usually locks or registrations; --include-leased undoes them too.";
+        }
+        if let Some(warning) = warning(plan) {
+            let _ = write!(text, "\n{warning}");
         }
         text + "\n"
     }
@@ -136,6 +138,7 @@ impl<'a> Report<'a> {
             "plan_revision": plan.revision,
             "command": self.command,
             "executed": is_executed,
+            "warning": warning(plan),
             "error": error.map(ToString::to_string),
             "totals": {
                 "restore": count("restore"),
@@ -150,6 +153,11 @@ impl<'a> Report<'a> {
         });
         format!("{report}\n")
     }
+}
+
+fn warning(plan: &Plan) -> Option<&'static str> {
+    let has_writes = plan.steps.iter().any(|step| !is_skipped(step));
+    (plan.has_kubernetes_objects && has_writes).then_some(STOP_CONTROLLERS)
 }
 
 fn line(plan: &Plan, step: &Step) -> String {
