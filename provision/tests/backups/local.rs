@@ -164,6 +164,22 @@ fn clock_jump_before_the_first_prune_spares_the_backup_from_before_an_upgrade() 
 }
 
 #[test]
+fn backup_made_by_hand_outlasts_those_of_the_timer() {
+    let (_dir, member) = single_member(1, 10);
+    let host = Host::for_member(&member, KEEP_ONE);
+    host.backup("create", &[]).expect(0);
+    let manual = host.names().remove(0);
+    for number in 2..4 {
+        member.fill(number, 10);
+        run_command(host.backup_command("create").env("PROVISION_SCHEDULED", "1")).expect(0);
+    }
+
+    host.backup("prune", &[]).expect(0);
+    let names = host.names();
+    assert!(names.len() == 2 && names.contains(&manual), "{names:?}");
+}
+
+#[test]
 fn prune_is_refused_after_a_failed_backup() {
     let (_dir, member) = single_member(0, 0);
     let host = Host::for_member(&member, KEEP_ONE);

@@ -28,6 +28,7 @@ use crate::exit_code::Exit;
 use crate::host::disk::data_origin;
 use crate::host::maintenance::lock::{LockAttempt, try_lock_maintenance, wait_for_maintenance_lock};
 use crate::host::maintenance::report::{deferred, record_run};
+use crate::host::systemd::is_run_by_unit;
 use crate::host::{chown_like, file_error};
 use crate::invocation::arguments::{GlobalArguments, TestPaths};
 use crate::invocation::prepare::{Configuration, WhenMissing, configuration};
@@ -350,6 +351,8 @@ fn save(
         |other: &BackupMeta| other.name != meta.name && other.storage_prefix() == meta.storage_prefix();
     if occasion == Occasion::BeforeUpgrade {
         Mark::BeforeUpgrade.set(&path)?;
+    } else if occasion == Occasion::Regular && !is_run_by_unit() {
+        Mark::Manual.set(&path)?;
     } else if occasion == Occasion::ForArchive
         && remote.is_none()
         && space

@@ -130,7 +130,8 @@ fn rank(listing: &Listing, policy: &Policy<'_>) -> Ranked {
             bytes: listing.backups[&name].bytes,
             verdict: reason.map_or(Verdict::Expired, Verdict::Stays),
         };
-        let is_essential = essential[&name].is_some_and(|reason| reason != KeepReason::BeforeUpgrade);
+        let gives_way = |reason| matches!(reason, KeepReason::BeforeUpgrade | KeepReason::LastManual);
+        let is_essential = essential[&name].is_some_and(|reason| !gives_way(reason));
         let is_spared = listing.backups[&name]
             .quality
             .content()

@@ -16,9 +16,9 @@ const WEEK: u64 = 7 * DAY;
 const MONDAY_SHIFT: u64 = 3 * DAY;
 /// How long the last backup of each incarnation stays, because its successor may have been created by mistake.
 const LAST_BACKUP_MIN_RETENTION: Duration = Duration::from_secs(30 * DAY);
-/// How long a backup from before an upgrade stays. The schedule keeps the newest backup of each period, so the first
-/// backup of the new server would otherwise displace the last one of the old server.
-const BEFORE_UPGRADE_MIN_RETENTION: Duration = Duration::from_secs(WEEK);
+/// How long a backup from before an upgrade stays, and the last one made by hand. The schedule keeps the newest backup of
+/// each period, so the first backup after a change would otherwise displace the last one before it.
+const BEFORE_CHANGE_MIN_RETENTION: Duration = Duration::from_secs(WEEK);
 
 /// The first reason for which each backup stays under `retention`, if it has one.
 pub(super) fn reasons(
@@ -82,15 +82,20 @@ pub(super) fn reasons(
         .into_iter()
         .filter_map(|(name, quality)| Some((quality.content()?.0, name)))
         .collect();
+    let is_manual = |name: &&BackupName| listed[*name].mark == Some(Mark::Manual) && backups[*name].content().is_some();
+    let last_manual = listed.keys().filter(is_manual).max_by_key(|name| name.sort_key(now));
     let by_protection = |name: &BackupName| {
         let age = UnixTime(policy.clock.earliest()).since(UnixTime(name.unix_seconds));
         if age < LAST_BACKUP_MIN_RETENTION && last_of_store.values().any(|last| *last == name) {
             Some(KeepReason::LastOfIncarnation)
         } else if let Some(reason) = policy.protection.reason(UnixTime(name.unix_seconds)) {
             Some(reason)
+        } else if age >= BEFORE_CHANGE_MIN_RETENTION {
+            None
+        } else if listed[name].mark == Some(Mark::BeforeUpgrade) {
+            Some(KeepReason::BeforeUpgrade)
         } else {
-            let precedes_upgrade = listed[name].mark == Some(Mark::BeforeUpgrade);
-            (precedes_upgrade && age < BEFORE_UPGRADE_MIN_RETENTION).then_some(KeepReason::BeforeUpgrade)
+            (last_manual == Some(name)).then_some(KeepReason::LastManual)
         }
     };
     for (name, reason) in &mut reasons {

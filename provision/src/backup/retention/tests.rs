@@ -187,6 +187,8 @@ fn each_backup_has_its_reason() {
         (DAY + 1, own, Some(Daily)),
         (2 * HOUR, own, Some(Hourly)),
         (HOUR, own, None),
+        (4, own, None),
+        (3, own, Some(LastManual)),
         (2, own, None),
         (1, own, Some(Newest)),
     ];
@@ -195,6 +197,8 @@ fn each_backup_has_its_reason() {
         (WEEK, Mark::BeforeUpgrade),
         (WEEK - 1, Mark::BeforeUpgrade),
         (HOUR, Mark::ArchiveBase),
+        (4, Mark::Manual),
+        (3, Mark::Manual),
     ] {
         listing.backups.get_mut(&at(NOW - age)).expect("a row").mark = Some(mark);
     }

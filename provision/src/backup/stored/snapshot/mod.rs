@@ -48,6 +48,8 @@ pub(crate) const PART: &str = ".part";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mark {
     BeforeUpgrade,
+    /// `provision backup create` has made it, but not for the timer.
+    Manual,
     /// The archiver has made it, in order to continue from it.
     ArchiveBase,
 }
@@ -56,13 +58,16 @@ impl Mark {
     fn file_name(self) -> &'static str {
         match self {
             Mark::BeforeUpgrade => "BEFORE-UPGRADE",
+            Mark::Manual => "MANUAL",
             Mark::ArchiveBase => "ARCHIVE-BASE",
         }
     }
 
     pub(crate) fn of(backup: &Path) -> Option<Mark> {
         let is_set = |mark: &Mark| state_file::may_exist(&backup.join(mark.file_name()));
-        [Mark::BeforeUpgrade, Mark::ArchiveBase].into_iter().find(is_set)
+        [Mark::BeforeUpgrade, Mark::Manual, Mark::ArchiveBase]
+            .into_iter()
+            .find(is_set)
     }
 
     pub(crate) fn set(self, backup: &Path) -> Result<(), BackupError> {
