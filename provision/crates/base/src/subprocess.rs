@@ -20,6 +20,8 @@ use crate::progress::Step;
 
 /// Lines of a program's output that an error shows.
 const TAIL_LINES_MAX: usize = 30;
+/// How much of a command line an error shows before the cause.
+const COMMAND_CHARS_MAX: usize = 200;
 /// Longer lines are split.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 /// How much of each stream is kept for the caller; the rest is read and discarded.
@@ -342,11 +344,12 @@ impl Subprocess {
     }
 
     fn command_line(&self) -> String {
-        std::iter::once(&self.program)
-            .chain(&self.arguments)
-            .map(|word| word.to_string_lossy())
-            .collect::<Vec<_>>()
-            .join(" ")
+        let words = std::iter::once(&self.program).chain(&self.arguments);
+        let line = Vec::from_iter(words.map(|word| word.to_string_lossy())).join(" ");
+        match line.char_indices().nth(COMMAND_CHARS_MAX) {
+            Some((end, _)) => format!("{} ...", &line[..end]),
+            None => line,
+        }
     }
 }
 
@@ -472,11 +475,11 @@ mod tests {
     #[test]
     fn failure_reports_command_exit_code_and_output_tail() {
         let error = Subprocess::new("sh")
-            .args(["-c", "echo last >&2; seq 100; echo first; exit 7"])
+            .args(["-c", "echo last >&2; seq 100; echo first; exit 7", &"x".repeat(5000)])
             .run()
             .err();
         let text = error.expect("it exits with 7").to_string();
-        assert!(text.contains("sh -c"), "{text}");
+        assert!(text.contains("sh -c") && text.len() < 1000, "{text}");
         assert!(text.contains("exit code 7: last"), "{text}");
         assert!(text.ends_with("100\nfirst") && !text.contains("\n50\n"), "{text}");
     }
