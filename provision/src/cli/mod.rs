@@ -31,8 +31,9 @@ use crate::appliance::first_boot;
 use crate::backup::commands as backup;
 use crate::checks::command as check;
 use crate::command::{CommandError, Hint, rerun, shell_command};
+use crate::deploy::commands::all_hosts::Scope;
 use crate::deploy::commands::{
-    all_hosts, create_backup, deploy, init_config, issue, render as render_cluster, rotate_ca, starter,
+    all_hosts, create_backup, deploy, init_config, issue, pki_status, render as render_cluster, rotate_ca, starter,
     status as cluster_status, teardown, update_os as update_all_hosts,
 };
 use crate::exit_code::Exit;
@@ -44,7 +45,7 @@ use crate::output::{Output, log_panics_as_errors, print_clap_error};
 use crate::pki::commands as pki;
 use crate::pki::commands::token;
 use crate::recovery::commands::{recover, restore};
-use crate::remote::SHORT_LIMIT;
+use crate::remote::{LONG_LIMIT, SHORT_LIMIT};
 use crate::setup::commands::{apply, bootstrap, plan, reload, render, retry_start};
 use crate::size::commands as size;
 use crate::status::commands::{console, greet, members, metrics, report, status, status_unit};
@@ -352,6 +353,9 @@ fn execute(
         Command::Backup(backup::BackupCommand::Create(arguments)) if let Some(file) = &arguments.cluster => {
             create_backup::run(file, arguments, output)
         }
+        Command::Backup(backup::BackupCommand::Undo(arguments)) if let Some(call) = arguments.cluster_call()? => {
+            all_hosts::run_in_turn(&call, Scope::Any(LONG_LIMIT), true, output)
+        }
         Command::Backup(command) => backup::run(global, command, output),
         Command::Restore(arguments) => restore::run(global, arguments, output),
         Command::Recover(arguments) => recover::run(global, arguments, output),
@@ -362,6 +366,9 @@ fn execute(
         }
         Command::Pki(pki::PkiCommand::Issue(arguments)) if let Some(file) = &arguments.cluster => {
             issue::run(file, arguments, output)
+        }
+        Command::Pki(pki::PkiCommand::Status(arguments)) if let Some(call) = arguments.call(&["pki", "status"]) => {
+            pki_status::run(&call, output)
         }
         Command::Pki(command) => pki::run(global, command, crate::backup::recorded_ca, output),
         Command::Token(command) => token::run(global, command, output),
@@ -386,14 +393,7 @@ mod tests {
             let text = explain_cluster_flag(error, &arguments).to_string();
             text.contains("does not take a cluster's file")
         };
-        for command in [
-            "backup drill",
-            "backup verify",
-            "backup undo /a --to 1m",
-            "restore",
-            "lock show",
-            "upgrade",
-        ] {
+        for command in ["backup verify", "backup history /a", "restore", "lock show", "upgrade"] {
             assert!(
                 is_explained(&format!("provision {command} --cluster cluster.toml")),
                 "{command}"

@@ -136,7 +136,7 @@ fn archive_works_with_an_append_only_bucket() {
     let undo = ["key-", "--prefix", "--to", &until];
     let plan = host.backup("undo", &undo).expect(0);
     assert!(
-        plan.text().contains("backup undo"),
+        plan.text().contains(r#""command":"provision --json "#),
         "the command to execute it: {plan:?}"
     );
     assert_eq!(value_length(&member), Some(200));

@@ -103,9 +103,10 @@ operations_need_no_login() {
     operate 0 "db-3" "provision defrag --cluster cluster.toml --now"
     operate 0 '"made":4' "provision --json pki renew --all --cluster cluster.toml"
     operate 0 "days left" "provision pki status --cluster cluster.toml"
+    operate 0 "Summary: succeeded on db-1, db-2, db-3." "provision backup drill --cluster cluster.toml"
     leader=$(leader_name)
     operate 0 "restarted" "provision restart --cluster cluster.toml"
-    said "Pausing for 1 s"
+    [ "$(grep -c "Pausing for 1 s" <<<"$OUTPUT")" = 2 ] || fail "the pauses are not just between the members: $OUTPUT"
     [ "$(grep '^===' <<<"$OUTPUT" | tail -n 1)" = "=== $leader" ] || fail "$leader was not last: $OUTPUT"
 
     on db-2 sh -c 'flock /var/lib/provision/maintenance/lock sleep 3 & sleep 1; systemctl start holdfast-backup; wait'

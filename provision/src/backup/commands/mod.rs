@@ -19,7 +19,7 @@ use clap::Subcommand;
 
 use crate::command::CommandError;
 use crate::exit_code::Exit;
-use crate::invocation::arguments::GlobalArguments;
+use crate::invocation::arguments::{GlobalArguments, WithCluster};
 use crate::invocation::prepare::{WhenMissing, configuration};
 use crate::output::Output;
 
@@ -36,7 +36,7 @@ pub(crate) enum BackupCommand {
     /// verified backup
     Prune(prune::PruneArguments),
     /// Restore the newest backup into a test member on loopback, compare the content, and record the result
-    Drill(drill::DrillArguments),
+    Drill(WithCluster<drill::DrillArguments>),
     /// Show the changes of a key in the log archive, newest first, including compacted ones
     History(history::HistoryArguments),
     /// Revert keys of the running cluster to their values at a given time, using the log archive
@@ -56,7 +56,7 @@ pub(crate) fn run(global: &GlobalArguments, command: &BackupCommand, output: &Ou
         BackupCommand::Undo(arguments) => undo::run(&spec()?, arguments, output),
         BackupCommand::Verify(arguments) => verify::run(&spec()?, arguments, output),
         BackupCommand::Prune(arguments) => prune::run(&spec()?, arguments, output),
-        BackupCommand::Drill(arguments) => drill::run(&spec()?, arguments, output),
+        BackupCommand::Drill(arguments) => drill::run(&spec()?, &arguments.local, output),
         BackupCommand::History(arguments) => history::run(&spec()?, arguments, output),
         BackupCommand::Keygen(arguments) => keygen::run(arguments, output),
         BackupCommand::Archive(arguments) => archiver::run(global, arguments, output),

@@ -17,17 +17,20 @@ use crate::config::{ClusterId, Spec, StoragePrefix};
 use crate::exit_code::Exit;
 use crate::host::maintenance::lock::lock_maintenance_or_fail;
 use crate::host::records::state_file;
-use crate::invocation::arguments::TestPaths;
+use crate::invocation::arguments::{ClusterArgument, ClusterCall, TestPaths};
 use crate::output::Output;
 
 #[derive(Debug, Args)]
 pub(crate) struct UndoArguments {
-    /// The key
-    #[arg(value_name = "KEY")]
-    key: String,
+    /// The key. With --namespace, the API server's --etcd-prefix, if that is not /registry
+    #[arg(value_name = "KEY", required_unless_present = "namespace")]
+    key: Option<String>,
     /// All keys that begin with KEY
     #[arg(long)]
     prefix: bool,
+    /// A namespace of Kubernetes, with all objects in it
+    #[arg(long, value_name = "NAME")]
+    namespace: Option<String>,
     /// The time to revert to: "10 minutes ago", 10m, or "2026-12-20 14:03:10 UTC"
     #[arg(long, value_name = "TIME")]
     to: String,
@@ -44,8 +47,8 @@ pub(crate) struct UndoArguments {
     #[arg(long, value_name = "N")]
     plan_revision: Option<u64>,
     /// Take the keys from this cluster's archive, as `provision backup list --remote` names it
-    #[arg(long = "from-cluster", value_name = "ID")]
-    cluster: Option<StoragePrefix>,
+    #[arg(long, value_name = "ID")]
+    from_cluster: Option<StoragePrefix>,
     /// Make the changes without asking
     #[arg(long)]
     yes: bool,
@@ -53,6 +56,41 @@ pub(crate) struct UndoArguments {
     backup_dir: BackupDirArguments,
     #[command(flatten)]
     test_paths: TestPaths,
+    #[command(flatten)]
+    all_hosts: ClusterArgument,
+    /// The command to print instead of this one; given by a run with --cluster
+    #[arg(long, value_name = "TEXT", hide = true)]
+    repeat_command: Option<String>,
+}
+
+impl UndoArguments {
+    /// The call of a host, if `--cluster` is given. The time is the caller's, whose zone may differ from the host's.
+    pub(crate) fn cluster_call(&self) -> Result<Option<ClusterCall<'_>>, CommandError> {
+        let second = parse_time("--to", &self.to)?;
+        let mut words = vec!["backup".to_owned(), "undo".to_owned(), format!("--to=@{second}")];
+        words.extend(self.plan_revision.map(|it| format!("--plan-revision={it}")));
+        words.extend(self.from_cluster.map(|it| format!("--from-cluster={it}")));
+        words.extend(self.backup_dir.dir.iter().map(|it| format!("--dir={}", it.display())));
+        words.extend(self.shared_words(second));
+        Ok(self.all_hosts.call(&Vec::from_iter(words.iter().map(String::as_str))))
+    }
+
+    /// The end of a command line, with the arguments that this command and `holdfast undo` both take.
+    fn shared_words(&self, second: u64) -> Vec<String> {
+        let repeat = self.repeat_command.clone().unwrap_or_else(|| repeat_command(second));
+        let mut words = vec![format!("--repeat-command={repeat}")];
+        let switches = [
+            (self.prefix, "--prefix"),
+            (self.only_deleted, "--only-deleted"),
+            (self.include_leased, "--include-leased"),
+            (self.yes, "--yes"),
+        ];
+        words.extend(switches.iter().filter(|it| it.0).map(|it| it.1.to_owned()));
+        words.extend(self.namespace.iter().map(|it| format!("--namespace={it}")));
+        words.extend(self.exclude.iter().map(|it| format!("--exclude={it}")));
+        words.extend(self.key.iter().flat_map(|key| ["--".to_owned(), key.clone()]));
+        words
+    }
 }
 
 pub(crate) fn run(spec: &Spec, arguments: &UndoArguments, output: &Output) -> Result<Exit, CommandError> {
@@ -65,7 +103,7 @@ pub(crate) fn run(spec: &Spec, arguments: &UndoArguments, output: &Output) -> Re
         .host
         .running
         .ok_or_else(|| CommandError::refused(format!("no member responds at {}", spec.local_client())))?;
-    let plan_revision = match (arguments.plan_revision, arguments.cluster) {
+    let plan_revision = match (arguments.plan_revision, arguments.from_cluster) {
         (None, Some(former)) if !is_same_log(former, own) => Some(default_plan_revision(
             spec,
             &arguments.test_paths.state_dir,
@@ -78,29 +116,19 @@ pub(crate) fn run(spec: &Spec, arguments: &UndoArguments, output: &Output) -> Re
     let lineage = recovery.repository.lineage(&recovery.host)?;
     let choice = BackupSelection {
         cluster: arguments
-            .cluster
+            .from_cluster
             .or(lineage.restore_plan(UnixTime(second)).is_none().then_some(own)),
         ..BackupSelection::default()
     };
     let deadline = Deadline::within(spec.backup.timeout.as_duration());
     let restored = recovery.restore(RestoreTarget::Second(second), choice, deadline)?;
 
-    let mut flags = vec![
-        format!("--snapshot-time={second}"),
-        format!("--repeat-command={}", repeat_command(second)),
-    ];
-    let switches = [
-        (arguments.prefix, "--prefix"),
-        (arguments.only_deleted, "--only-deleted"),
-        (arguments.include_leased, "--include-leased"),
-        (arguments.yes, "--yes"),
-        (output.is_json(), "--write-out=json"),
-    ];
-    flags.extend(switches.iter().filter(|it| it.0).map(|it| it.1.to_owned()));
-    flags.extend(arguments.exclude.iter().map(|it| format!("--exclude={it}")));
-    flags.extend(plan_revision.map(|it| format!("--plan-revision={it}")));
+    let mut words = vec![format!("--snapshot-time={second}")];
+    words.extend(output.is_json().then(|| "--write-out=json".to_owned()));
+    words.extend(plan_revision.map(|it| format!("--plan-revision={it}")));
+    words.extend(arguments.shared_words(second));
     let (tool, member) = (arguments.test_paths.tool(), MemberAddress::local(spec));
-    let code = tool.undo(&member, &restored.snapshot, &flags, &arguments.key);
+    let code = tool.undo(&member, &restored.snapshot, &words);
     Ok(match code.map_err(BackupError::Tool)? {
         Some(0) => Exit::Done,
         Some(2) => Exit::BadConfiguration,
@@ -155,13 +183,14 @@ fn default_plan_revision(
 /// Builds the shell command that repeats the current invocation. The time is made absolute, and the flags that
 /// `holdfast undo` appends are left out.
 fn repeat_command(second: u64) -> String {
+    let command = rerun::same_command();
     let mut words = Vec::new();
-    let mut given = std::env::args();
+    let mut given = command.words().iter();
     while let Some(word) = given.next() {
         match word.split_once('=').map_or(word.as_str(), |(flag, _)| flag) {
-            flag @ ("--to" | "--plan-revision") if flag == word => drop(given.next()),
+            flag @ ("--to" | "--plan-revision") if flag == word => _ = given.next(),
             "--to" | "--plan-revision" | "--yes" => {}
-            _ => words.push(shell_word(&word)),
+            _ => words.push(shell_word(word)),
         }
     }
     format!("{} --to {}", words.join(" "), timespec::format_utc(second))

@@ -30,7 +30,8 @@ pub(crate) enum Scope {
     Leader(Duration),
     /// On one after the other, whatever their results.
     Each,
-    /// Under the lock of the run: on one after the other, the leader last, up to the first failure.
+    /// Under the lock of the run: on one after the other, the leader last, up to the first failure. The last host gets
+    /// the flag `--last`.
     Rolling,
 }
 
@@ -122,7 +123,8 @@ pub(crate) fn run_in_turn(
         Ok(_) => Role::Stopped,
     });
     let mut results = Results::default();
-    for (host, state) in hosts {
+    let count = hosts.len();
+    for (number, (host, state)) in (1..).zip(hosts) {
         let name = host.entry.name.to_string();
         show_heading(&name, output);
         let waiting = format!("waiting for {name}");
@@ -132,7 +134,11 @@ pub(crate) fn run_in_turn(
             bar.message(&waiting);
         };
         bar.message(&waiting);
-        let reply = state.and_then(|_| host.run_public(&command_line(call, output), &show_line));
+        let mut words = command_line(call, output);
+        if scope == Scope::Rolling && is_change && number == count {
+            words.push("--last");
+        }
+        let reply = state.and_then(|_| host.run_public(&words, &show_line));
         bar.clear();
         let exit = results.add(name, reply, output);
         if scope == Scope::Rolling && !matches!(exit, Exit::Done | Exit::ChangesPending) {
@@ -154,11 +160,12 @@ pub(super) fn reading_within(time_limit: Duration) -> Options {
 }
 
 fn command_line<'a>(call: &'a ClusterCall<'_>, output: &Output) -> Vec<&'a str> {
-    call.arguments
-        .iter()
-        .map(String::as_str)
-        .chain(output.is_json().then_some("--json"))
-        .collect()
+    let mut words = Vec::from_iter(call.arguments.iter().map(String::as_str));
+    if output.is_json() {
+        let end_of_flags = words.iter().position(|word| *word == "--");
+        words.insert(end_of_flags.unwrap_or(words.len()), "--json");
+    }
+    words
 }
 
 pub(super) fn show_heading(name: &str, output: &Output) {

@@ -5,6 +5,7 @@ pub(crate) mod create_backup;
 pub(crate) mod deploy;
 pub(crate) mod init_config;
 pub(crate) mod issue;
+pub(crate) mod pki_status;
 pub(crate) mod render;
 pub(crate) mod rotate_ca;
 pub(crate) mod starter;

@@ -434,8 +434,7 @@ impl ServerTool {
         &self,
         member: &MemberAddress,
         snapshot: &Path,
-        flags: &[String],
-        key: &str,
+        arguments: &[String],
     ) -> Result<Option<i32>, ToolError> {
         let status = Command::new(&self.program)
             // Only `provision --json` selects the format.
@@ -443,8 +442,7 @@ impl ServerTool {
             .args(["undo", "--from-snapshot"])
             .arg(snapshot)
             .args(connection_flags(member))
-            .args(flags)
-            .args(["--", key])
+            .args(arguments)
             .status();
         let program = self.program.to_string_lossy().into_owned();
         Ok(status

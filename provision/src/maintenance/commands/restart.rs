@@ -42,6 +42,9 @@ pub(crate) struct RestartArguments {
     /// Skip the backup
     #[arg(long)]
     no_backup: bool,
+    /// No member follows, so there is no pause; given by a run with --cluster
+    #[arg(long, hide = true)]
+    last: bool,
     /// Directory of the lock
     #[arg(long, value_name = "DIR", default_value = paths::MAINTENANCE_DIR, hide = true)]
     state_dir: PathBuf,
@@ -87,7 +90,12 @@ pub(crate) fn run(
         timeout: SERVE_TIMEOUT,
     };
     let mut cluster = LiveCluster::new(&spec, &endpoint, &lock, output, &mut work);
-    let restarted = rolling::restart(&mut cluster, spec.rolling_pause.as_duration())?;
+    let pause = if arguments.last {
+        Duration::ZERO
+    } else {
+        spec.rolling_pause.as_duration()
+    };
+    let restarted = rolling::restart(&mut cluster, pause)?;
     let text = match &restarted.new_leader {
         Some(name) => format!("leadership moved to {name}; restarted, and all members are healthy"),
         None => "restarted, and all members are healthy".to_owned(),

@@ -139,7 +139,7 @@ impl ClusterOps for LiveCluster<'_> {
         let mut left = time;
         while !left.is_zero() {
             self.output.progress(&format!(
-                "Pausing for {} s before the next member (rolling.pause)",
+                "Pausing for {} s before another member may stop (rolling.pause)",
                 left.as_secs()
             ));
             let step = left.min(REPORT_INTERVAL);

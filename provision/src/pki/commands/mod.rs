@@ -9,7 +9,7 @@ mod renew_client;
 pub(crate) mod rotate;
 mod serve;
 pub(crate) mod sharing;
-mod status;
+pub(crate) mod status;
 pub(crate) mod token;
 
 use clap::Subcommand;

@@ -5,11 +5,13 @@ use std::path::Path;
 use serde_json::json;
 
 use crate::clock;
-use crate::config::{Spec, TlsMode};
+use crate::command::Failure;
+use crate::config::{CA_VALIDITY, ClientEntry, Spec, Tls, TlsMode};
 use crate::exit_code::Exit;
 use crate::output::{Output, StepLine, StepStatus};
+use crate::paths::CLIENTS_DIR;
 use crate::pki::results::CertificateCounts;
-use crate::pki::{self, CertDir, CertificateStatus};
+use crate::pki::{self, ApplicationDir, CertDir, CertificateStatus};
 
 pub(super) fn run(spec: &Spec, output: &Output) -> Exit {
     let cert_dir = CertDir::for_host(&spec.tls);
@@ -17,6 +19,7 @@ pub(super) fn run(spec: &Spec, output: &Output) -> Exit {
     for row in &rows {
         show_row(row, output);
     }
+    show_applications(CLIENTS_DIR.as_ref(), &spec.clients, &spec.tls, output);
     for warning in pki::renewal_warnings(spec) {
         output.log(StepStatus::Warning, "renewal", &warning, json!({}));
     }
@@ -40,17 +43,55 @@ pub(super) fn run(spec: &Spec, output: &Output) -> Exit {
     Exit::Failed
 }
 
+/// Shows the certificates in the applications' directories below `parent`. An application runs with a copy, which it may have
+/// renewed, so a problem here is only a warning.
+pub(crate) fn show_applications(parent: &Path, clients: &[ClientEntry], tls: &Tls, output: &Output) {
+    for client in clients {
+        let dir = parent.join(&client.name);
+        let leaf = match ApplicationDir::open(&dir).and_then(|dir| dir.leaf()) {
+            Ok(leaf) => leaf,
+            Err(error) => {
+                let facts = json!({ "application": client.name });
+                output.log(StepStatus::Warning, "app", &error.with_advice(), facts);
+                continue;
+            }
+        };
+
+        let days_left = leaf.days_left(clock::unix_seconds());
+        let renewal = if client.validity(tls) == CA_VALIDITY {
+            "provision pki rotate-ca"
+        } else {
+            "provision pki renew-client, in the application's copy"
+        };
+        let status = if days_left > 0 {
+            StepStatus::Ok
+        } else {
+            StepStatus::Warning
+        };
+        let name = format!("clients/{}", client.name);
+        let detail = columns(&name, &leaf.common_name, Some(days_left), renewal);
+        let facts = json!({
+            "application": client.name,
+            "common_name": leaf.common_name,
+            "not_after": leaf.not_after,
+            "days_left": days_left,
+            "renewed_by": renewal,
+        });
+        output.log(status, "app", &detail, facts);
+    }
+}
+
+fn columns(name: &str, common_name: &str, days_left: Option<i64>, renewal: &str) -> String {
+    let left = days_left.map_or("-".to_owned(), |days| format!("{days} days left"));
+    format!("{name:<28} {common_name:<16} {left:<15} renewed by {renewal}")
+}
+
 fn show_row(row: &CertificateStatus, output: &Output) {
     let (common_name, names) = match &row.leaf {
         Some(leaf) => (leaf.common_name.as_str(), leaf.names.join(" ")),
         None => ("-", String::new()),
     };
-    let left = row.days_left.map_or("-".to_owned(), |days| format!("{days} days left"));
-    let mut detail = format!(
-        "{:<28} {common_name:<16} {left:<15} renewed by {}",
-        file_name(&row.path),
-        row.renewal
-    );
+    let mut detail = columns(&file_name(&row.path), common_name, row.days_left, &row.renewal);
     if !names.is_empty() {
         detail.push_str(&format!("; for {names}"));
     }
