@@ -56,6 +56,7 @@ mod observability;
 mod offline_tools;
 mod overload;
 mod patroni;
+mod patroni_faults;
 mod peer_certificates;
 mod permissions;
 mod project_layout;

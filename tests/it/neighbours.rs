@@ -51,14 +51,19 @@ async fn add_role(root: &Client, name: &str) -> Result<(), Status> {
 
 /// Adds a user that may use the keys below `/NAME/`.
 async fn add_application(root: &Client, name: &str, password: Option<&str>) {
+    add_user_with_directory(root, name, password, &format!("/{name}")).await;
+}
+
+/// Adds a user that may use the keys below `DIRECTORY/`.
+pub(crate) async fn add_user_with_directory(root: &Client, name: &str, password: Option<&str>, directory: &str) {
     add_user(root, name, password).await.expect("a user");
     add_role(root, name).await.expect("a role");
     let permission = AuthRoleGrantPermissionRequest {
         name: name.to_owned(),
         perm: Some(Permission {
             perm_type: permission::Type::Readwrite.into(),
-            key: format!("/{name}/").into(),
-            range_end: format!("/{name}0").into(),
+            key: format!("{directory}/").into(),
+            range_end: format!("{directory}0").into(),
         }),
     };
     let mut auth = root.auth.clone();

@@ -1,6 +1,6 @@
 //! Clusters of real server processes, of one product or mixed.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use proto::etcdserverpb::alarm_request::AlarmAction;
@@ -78,6 +78,7 @@ impl Cluster {
                 namespace: network.namespace(number),
                 address: network.address(number),
             });
+            member.program = options.program.map(Path::to_owned);
             member.add_environment(options.environment);
             if let Some(clocks) = options.clocks {
                 member.add_environment(&clocks.environment(number));
@@ -298,6 +299,8 @@ pub struct ClusterOptions<'n> {
     pub data: &'n [PathBuf],
     /// A wall clock for each member, instead of the machine's.
     pub clocks: Option<&'n FakeClocks>,
+    /// An earlier release of the product, which each member runs until [`Member::set_product`].
+    pub program: Option<&'n Path>,
 }
 
 /// The peer URLs of a member.

@@ -1,6 +1,7 @@
 //! Patroni with a real PostgreSQL. It needs root, and the setup `patroni` of `tests/jobs.toml`.
 
 use std::fs::{self, File};
+use std::io::Write;
 use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -12,7 +13,8 @@ use prerequisites::{Need, Prerequisite, has, skip};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::ports::free_ports;
+use crate::member::now;
+use crate::ports::free_port;
 use crate::{signals, tools};
 
 /// What a primary logs after each renewal of its lock.
@@ -23,6 +25,9 @@ pub const FOLLOWING: &str = "), a secondary, and following a leader";
 const POSTGRESQL: &str = "/usr/lib/postgresql/15/bin";
 /// Enough for `initdb` on a busy machine.
 const LOG_TIMEOUT: Duration = Duration::from_secs(180);
+/// Several attempts to reach a store that is gone.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The releases of Patroni. As a prerequisite, a release includes PostgreSQL and root.
 #[derive(Clone, Copy, Debug, Default)]
@@ -94,7 +99,7 @@ pub struct PatroniOptions<'a> {
 }
 
 impl PatroniOptions<'_> {
-    fn config(&self, dir: &Path) -> Value {
+    fn config(&self, dir: &Path, database_port: u16) -> Value {
         let mut etcd3 = json!({"hosts": self.hosts, "use_proxies": self.use_proxies});
         if let Some(tls) = &self.tls {
             etcd3["protocol"] = json!("https");
@@ -107,8 +112,7 @@ impl PatroniOptions<'_> {
             etcd3["password"] = json!(password);
         }
 
-        // Patroni refuses a loopback address in `connect_address` only if it is spelled 127.0.0.1 or localhost.
-        let [api, database] = free_ports().map(|port| format!("127.0.0.2:{port}"));
+        let [api, database] = [free_port(), database_port].map(|port| format!("127.0.0.1:{port}"));
         let dcs: Value = self.dcs.iter().copied().collect();
         json!({
             "scope": self.scope,
@@ -136,6 +140,7 @@ impl PatroniOptions<'_> {
 pub struct Patroni {
     process: Child,
     dir: TempDir,
+    database_port: u16,
 }
 
 impl Patroni {
@@ -149,7 +154,9 @@ impl Patroni {
             .expect("it exists");
         let dir = tempfile::tempdir_in("/tmp").expect("a directory");
         chown(&dir, Some(user.uid.as_raw()), None).expect("root may do this");
-        fs::write(dir.path().join("patroni.yml"), options.config(dir.path()).to_string()).expect("written");
+        let database_port = free_port();
+        let config = options.config(dir.path(), database_port);
+        fs::write(dir.path().join("patroni.yml"), config.to_string()).expect("written");
         let log = File::create(dir.path().join("log")).expect("a log");
 
         // PostgreSQL refuses to run as root, but Patroni must read its program and TLS files in root's checkout.
@@ -166,7 +173,11 @@ impl Patroni {
             .stderr(log)
             .spawn()
             .expect("Patroni starts");
-        Patroni { process, dir }
+        Patroni {
+            process,
+            dir,
+            database_port,
+        }
     }
 
     /// The log of Patroni and its PostgreSQL.
@@ -182,19 +193,86 @@ impl Patroni {
     /// # Panics
     /// If it does not do so in time.
     pub async fn wait_for(&self, text: &str) {
+        self.wait_for_any(&[text]).await;
+    }
+
+    /// Like [`Patroni::wait_for`], for one of several texts.
+    ///
+    /// # Panics
+    /// If it logs none in time.
+    pub async fn wait_for_any(&self, texts: &[&str]) {
         let before = self.log().len();
         let logged = async {
-            while !self.log()[before..].contains(text) {
-                tokio::time::sleep(Duration::from_millis(100)).await;
+            loop {
+                let log = self.log();
+                if texts.iter().any(|text| log[before..].contains(text)) {
+                    return;
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         let in_time = tokio::time::timeout(LOG_TIMEOUT, logged).await;
-        assert!(in_time.is_ok(), "Patroni does not log {text:?}:\n{}", self.log());
+        assert!(in_time.is_ok(), "Patroni does not log {texts:?}:\n{}", self.log());
     }
 
     /// How often PostgreSQL has been demoted.
     pub fn demotions(&self) -> usize {
         self.log().matches("Demoting self (").count()
+    }
+
+    /// Opens a session at this node's PostgreSQL that inserts a row each second.
+    ///
+    /// # Panics
+    /// If `psql` cannot be run.
+    pub fn start_writer(&self) -> SqlWriter {
+        let mut process = Command::new(Path::new(POSTGRESQL).join("psql"))
+            .arg(format!("postgresql://postgres@127.0.0.1:{}", self.database_port))
+            .args(["--no-psqlrc", "--set=ON_ERROR_STOP=1"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .spawn()
+            .expect("psql starts");
+        let script = b"CREATE TABLE IF NOT EXISTS rows (); INSERT INTO rows DEFAULT VALUES \\watch 1\n";
+        let mut input = process.stdin.take().expect("a pipe");
+        input.write_all(script).expect("psql reads");
+        SqlWriter { process }
+    }
+}
+
+/// A session of `psql`, which ends at its first failed write.
+#[derive(Debug)]
+pub struct SqlWriter {
+    process: Child,
+}
+
+impl SqlWriter {
+    /// Whether a write has failed.
+    ///
+    /// # Panics
+    /// If the state of the process cannot be read.
+    pub fn has_ended(&mut self) -> bool {
+        self.process.try_wait().expect("the status of a child").is_some()
+    }
+
+    /// Waits until a write has failed.
+    ///
+    /// # Panics
+    /// If none fails in time.
+    pub async fn wait_for_end(&mut self) {
+        let ended = async {
+            while !self.has_ended() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(LOG_TIMEOUT, ended).await.expect("a failed write");
+    }
+}
+
+impl Drop for SqlWriter {
+    fn drop(&mut self) {
+        // The process may have exited already.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
     }
 }
 
@@ -202,6 +280,12 @@ impl Drop for Patroni {
     /// With SIGTERM, Patroni also stops PostgreSQL.
     fn drop(&mut self) {
         signals::send(self.process.id(), Signal::SIGTERM);
+        // Patroni hangs if the signal arrives during its start.
+        let deadline = now() + STOP_TIMEOUT;
+        while matches!(self.process.try_wait(), Ok(None)) && now() < deadline {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }

@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, LazyLock};
 
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, IsCa, KeyPair};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, IsCa, KeyPair, KeyUsagePurpose,
+};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
@@ -64,12 +66,15 @@ fn generate(directory: &Path) {
             subject.push(DnType::CommonName, name);
         }
         params.distinguished_name = subject;
+        // Python verifies strictly: it needs this extension, and the key usages of the CA.
+        params.use_authority_key_identifier_extension = true;
         params
     };
     let write = |name: &str, pem: String| fs::write(directory.join(name), pem).expect("written");
     let new_key = || KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let mut authority = params(Some("CA"));
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    authority.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let authority = CertifiedIssuer::self_signed(authority, new_key()).expect("a CA");
     write("ca.crt", authority.pem());
     for (file, common_name) in [
