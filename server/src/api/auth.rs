@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, async_trait};
 
 use super::audit::{Audit, describe_permission, log_failed_login};
-use crate::auth::{self, SimpleTokens, TokenProvider};
+use crate::auth::{self, PasswordCache, SimpleTokens, TokenProvider};
 use crate::config::CURRENT_ENTRY_FORMAT_SINCE;
 use crate::handle::caller::Caller;
 use crate::handle::local_member::LocalMember;
@@ -44,6 +44,7 @@ const CONCURRENT_HASHES_MAX: usize = 2;
 pub(super) struct AuthService {
     member: Arc<LocalMember>,
     hashes: Arc<Semaphore>,
+    passwords: Arc<PasswordCache>,
 }
 
 impl AuthService {
@@ -51,6 +52,7 @@ impl AuthService {
         AuthService {
             member,
             hashes: Arc::new(Semaphore::new(CONCURRENT_HASHES_MAX)),
+            passwords: Arc::default(),
         }
     }
 
@@ -145,7 +147,9 @@ impl AuthService {
                 PasswordCheck::Hash(hash) => hash,
             };
             let (password, checked_hash) = (password.to_owned(), hash.clone());
-            let matches = self.run_hashing(move || auth::matches(&password, &hash));
+            // A cached password also waits for its turn. A quick response would let a client guess faster than bcrypt.
+            let passwords = self.passwords.clone();
+            let matches = self.run_hashing(move || passwords.matches(&password, &hash));
             if !matches.await? {
                 return failed("wrong password", from_request_error(RequestError::AuthFailed));
             }

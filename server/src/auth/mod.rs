@@ -10,7 +10,7 @@ use std::time::Duration;
 use state_machine::{Auth, AuthChange, Identity};
 
 pub(crate) use jwt::{JwtOptions, JwtTokens};
-pub(crate) use password::{BCRYPT_COSTS, hash, matches};
+pub(crate) use password::{BCRYPT_COSTS, PasswordCache, hash};
 pub(crate) use simple::SimpleTokens;
 
 /// The configured kind of tokens.

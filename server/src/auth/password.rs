@@ -1,11 +1,17 @@
 //! Passwords and their bcrypt hashes, as in etcd.
 
+use std::collections::HashSet;
 use std::ops::RangeInclusive;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use sha2::{Digest, Sha256};
 
 /// The costs that bcrypt supports. The number of rounds is 2 to the power of the cost.
 pub(crate) const BCRYPT_COSTS: RangeInclusive<u32> = 4..=31;
 /// The maximum length of a password in bytes. bcrypt ignores any bytes beyond this length.
 const BYTES_MAX: usize = 72;
+/// More passwords than a store has in use; their digests take 2 MiB. Replaced passwords go only when the cache is full.
+const CACHED_MAX: usize = 1 << 15;
 
 /// Why a password could not be hashed.
 #[derive(Debug, thiserror::Error)]
@@ -34,8 +40,44 @@ pub(crate) fn hash(password: &str, cost: u32) -> Result<String, PasswordError> {
 }
 
 /// Whether a password matches a hash. This function is as slow as [`hash`].
-pub(crate) fn matches(password: &str, hash: &str) -> bool {
+fn matches(password: &str, hash: &str) -> bool {
     bcrypt::verify(password, hash).unwrap_or(false)
+}
+
+/// Checks passwords, and needs bcrypt only once for a correct one.
+///
+/// When a member fails, all its clients log in at the other members at once, because their tokens have expired there.
+/// Patroni gives a login 3 s, repeats it, and demotes its primary after 10 s.
+#[derive(Default)]
+pub(crate) struct PasswordCache {
+    /// The digests of a hash and its password. The hash has a salt, and changes with the password.
+    verified: Mutex<HashSet<[u8; 32]>>,
+}
+
+impl PasswordCache {
+    /// Whether a password matches a hash. For a wrong password, this function is always as slow as [`hash`].
+    pub(crate) fn matches(&self, password: &str, hash: &str) -> bool {
+        let digest = Sha256::new().chain_update(Sha256::digest(hash)).chain_update(password);
+        let digest: [u8; 32] = digest.finalize().into();
+        if self.lock().contains(&digest) {
+            return true;
+        }
+        if !matches(password, hash) {
+            return false;
+        }
+
+        let mut verified = self.lock();
+        if verified.len() >= CACHED_MAX {
+            verified.clear();
+        }
+        verified.insert(digest);
+        true
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashSet<[u8; 32]>> {
+        // The set is consistent between any two calls.
+        self.verified.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 #[cfg(test)]
@@ -52,6 +94,17 @@ mod tests {
         assert!(!matches("secret", ""));
         let empty = hash("", 4).expect("hashed");
         assert!(matches("", &empty) && !matches("x", &empty));
+    }
+
+    #[test]
+    fn cache_keeps_only_correct_passwords_and_only_for_their_hash() {
+        let cache = PasswordCache::default();
+        let [old, new] = ["old", "new"].map(|password| hash(password, 4).expect("hashed"));
+        for _ in 0..2 {
+            assert!(cache.matches("old", &old) && cache.matches("new", &new));
+            assert!(!cache.matches("old", &new) && !cache.matches("new", &old) && !cache.matches("", &old));
+            assert_eq!(cache.lock().len(), 2);
+        }
     }
 
     /// [AU-5]
