@@ -8,15 +8,13 @@ use std::collections::BTreeMap;
 use proto::holdfastpb::ServedUser;
 use serde_json::json;
 
-use crate::client::access::MANAGED_ROLE_PREFIX;
+use crate::client::access::{GATEWAY_USER_SUFFIX, MANAGED_ROLE_PREFIX};
 use crate::client::{MemberAddress, MemberClient, inspect_cluster, runs_holdfast};
 use crate::command::guard::{self, Consent, Loss};
 use crate::command::{CommandError, Hint, shell_command};
 use crate::config::{Spec, TimeSpan};
 use crate::output::{Output, StepStatus};
 
-/// Follows an application's name in the name of its user with a password. Its own user cannot get one.
-pub(crate) const GATEWAY_USER_SUFFIX: &str = "-gateway";
 /// An application that has been silent for longer may have moved. A member notes an idle watch four times as often.
 const ACTIVE_SECONDS: u64 = 60;
 
@@ -66,7 +64,7 @@ pub(super) fn check(spec: &Spec, consents: &[Consent], output: &Output) -> Resul
     guard::require_flags(&losses, consents).map_err(|refusal| {
         let user = format!("NAME{GATEWAY_USER_SUFFIX}");
         let role = format!("{MANAGED_ROLE_PREFIX}NAME");
-        let issue = shell_command!["provision", "pki", "issue", "--role", "client", "--common-name", ""];
+        let issue = shell_command!["provision", "pki", "issue", "--out", "DIR", "--role", "client"];
         refusal
             .hint(Hint::run(
                 "otherwise add a user with a password",
@@ -78,7 +76,7 @@ pub(super) fn check(spec: &Spec, consents: &[Consent], output: &Output) -> Resul
             ))
             .hint(Hint::run(
                 "issue a certificate without a name",
-                issue.args(["--validity", "1825d", "--out", "DIR"]),
+                issue.args(["--common-name", "", "--validity", "1825d"]),
             ))
             .hint(Hint::text(
                 "restart the application with both, and run this again a minute later",

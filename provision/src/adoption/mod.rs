@@ -19,7 +19,6 @@ mod switch;
 mod takeover;
 
 pub(crate) use common::AdoptArguments;
-pub(crate) use gateway::GATEWAY_USER_SUFFIX;
 
 use self::selection::{Candidates, Wanted};
 use crate::command::CommandError;

@@ -19,6 +19,7 @@ use crate::command::{CommandError, Hint, shell_command};
 use crate::config::Spec;
 use crate::exit_code::Exit;
 use crate::host::maintenance::lock::wait_for_maintenance_lock;
+use crate::host::records::deployed;
 use crate::host::server::etcd_drop_in;
 use crate::host::{Host, RealHost, ServerBinary, UnitAction, has_data, systemd};
 use crate::invocation::arguments::{ConfigVersion, GlobalArguments};
@@ -58,7 +59,7 @@ pub(super) fn to_etcd(
             ))
             .hint(Hint::run(
                 "with a cluster's file",
-                shell_command!["provision", "deploy", "FILE"],
+                shell_command!["provision", "deploy", deployed::file_argument()],
             )));
     }
     let program = installed_etcd()?;

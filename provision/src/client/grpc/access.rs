@@ -23,11 +23,13 @@ pub(crate) const ROOT: &str = "root";
 pub(crate) const MANAGED_ROLE_PREFIX: &str = "provision:";
 /// A role with this prefix and a user's name records that the user was revoked. It has no permissions.
 pub(crate) const REVOKED_ROLE_PREFIX: &str = "provision-revoked:";
+/// Follows an application's name in the name of its user for etcd's gateway. Its own user cannot get a password.
+pub(crate) const GATEWAY_USER_SUFFIX: &str = "-gateway";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct AccessState {
     pub(crate) is_enabled: bool,
-    /// All users. Only root and the managed users have their roles here.
+    /// All users. Only root, the managed users and their gateway users have their roles here.
     pub(crate) users: BTreeMap<String, BTreeSet<String>>,
     /// The permissions of each managed role, by the name of its user.
     pub(crate) managed: BTreeMap<String, BTreeSet<Grant>>,
@@ -165,7 +167,8 @@ impl MemberClient {
         })?;
         state.managed.extend(grants);
 
-        let is_managed = |name: &&String| *name == ROOT || state.managed.contains_key(*name);
+        let is_managed =
+            |name: &&String| *name == ROOT || state.managed.contains_key(*name) || name.ends_with(GATEWAY_USER_SUFFIX);
         let roles = map_concurrently(&Vec::from_iter(state.users.keys().filter(is_managed)), |&name| {
             let request = AuthUserGetRequest { name: name.clone() };
             let mut auth = AuthClient::new(self.channel.clone());

@@ -1,8 +1,7 @@
 //! The drift that the reports of the hosts show: edits, users and roles. Does no I/O.
 
 use super::{Drift, DriftKind};
-use crate::adoption::GATEWAY_USER_SUFFIX;
-use crate::client::access::{AccessState, MANAGED_ROLE_PREFIX, ROOT};
+use crate::client::access::{AccessState, GATEWAY_USER_SUFFIX, MANAGED_ROLE_PREFIX, ROOT};
 use crate::command::{Hint, shell_command};
 use crate::deploy::observe::{Host, SettingChange};
 use crate::deploy::plan::applications::present_access;
