@@ -57,19 +57,25 @@ nginx_writes_with_lua() {
 }
 
 api_server_starts_with_the_copied_files() {
+    start_api_server
+    on db-5 systemctl kill --signal=KILL apiserver
+    install -m 0755 "$(PATH=$TARGET_DIR/kubeadm/bin:$PATH command -v kubeadm)" "$WORK/db-5/usr/bin"
+    expect 0 ok db-5 kubeadm config validate --config /etc/kubernetes/pki/kubeadm-etcd.yaml
+}
+
+# start_api_server [FLAG...]: on db-5.
+# shellcheck disable=SC2120 # way-back.bash passes flags.
+start_api_server() {
     local tree=$WORK/db-5 flags
     copy_files kube-apiserver db-5 /etc/kubernetes/pki
-    install -m 0755 "$TARGET_DIR/kubernetes/$(cat "$TOP/tests/kubernetes/packaged-release")/kube-apiserver" \
-        "$(PATH=$TARGET_DIR/kubeadm/bin:$PATH command -v kubeadm)" "$tree/usr/bin"
+    install -m 0755 "$TARGET_DIR/kubernetes/$(cat "$TOP/tests/kubernetes/packaged-release")/kube-apiserver" "$tree/usr/bin"
     in_network db-5 ip route replace default via "$(address operator)"
-    expect 0 ok db-5 kubeadm config validate --config /etc/kubernetes/pki/kubeadm-etcd.yaml
 
     mapfile -t flags < <(recipe apiserver)
     openssl genrsa -out "$tree/root/accounts.key" 2048
-    on db-5 systemd-run --quiet --unit=apiserver kube-apiserver "${flags[@]}" --service-account-issuer=https://test \
+    on db-5 systemd-run --quiet --unit=apiserver kube-apiserver "${flags[@]}" "$@" --service-account-issuer=https://test \
         --service-account-{,signing-}key-file=/root/accounts.key --service-cluster-ip-range=10.96.0.0/24
     wait_for /registry/namespaces/kube-system db-1 holdfast get --prefix --keys-only /registry/namespaces/
-    on db-5 systemctl kill --signal=KILL apiserver
 }
 
 # Patroni uses only the JSON gateway.
