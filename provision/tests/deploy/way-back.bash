@@ -73,6 +73,7 @@ users_of_the_gateway_are_found_and_moved() {
         expect 0 "" "$node" systemctl restart patroni
         wait_for resumed "$node" "${PATRONICTL[@]}" resume
     done
+    consumers_are_served
     wait_for "with etcd" db-1 provision adopt --back --plan
     expect 4 "Check that it has a password" db-1 provision adopt --back --plan
 }
@@ -98,6 +99,12 @@ consumers_are_served() {
         expect 0 Leader "$node" "${PATRONICTL[@]}" list
     done
     wait_for_writes
+
+    [ -s "$WORK/writer.failed" ] || return 0
+    for node in db-4 db-5; do
+        on "$node" journalctl --unit=patroni --output=short-unix | grep -v 'no action' >&2
+    done
+    fail "these writes have failed: $(cat "$WORK/writer.failed")"
 }
 
 members_switch_to_etcd() {
