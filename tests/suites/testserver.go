@@ -13,7 +13,6 @@ import (
 	"strconv"
 	"sync"
 	"syscall"
-	"testing"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -30,8 +29,17 @@ const (
 // Held from the choice of free ports until the server has started on them, so that no other server chooses the same.
 var choosingPorts sync.Mutex
 
-// NewTestConfig describes a server with free ports and a temporary directory.
-func NewTestConfig(t testing.TB) *embed.Config {
+// T has the methods of a test that this package calls.
+type T interface {
+	Cleanup(func())
+	Errorf(format string, args ...any)
+	Fatal(args ...any)
+	Helper()
+	TempDir() string
+}
+
+// newTestConfig describes a server with free ports and a temporary directory.
+func newTestConfig(t T) *embed.Config {
 	t.Helper()
 	cfg := embed.NewConfig()
 	cfg.Dir = filepath.Join(t.TempDir(), "data")
@@ -44,12 +52,13 @@ func NewTestConfig(t testing.TB) *embed.Config {
 
 // RunEtcd starts a server, which is stopped at the end of the test, and returns a client for it. It supports only the
 // settings that the tests of Kubernetes use.
-func RunEtcd(t testing.TB, cfg *embed.Config) *kubernetes.Client {
+func RunEtcd(t T, changes ...func(*embed.Config)) *kubernetes.Client {
 	t.Helper()
-	if cfg == nil {
-		choosingPorts.Lock()
-		defer choosingPorts.Unlock()
-		cfg = NewTestConfig(t)
+	choosingPorts.Lock()
+	defer choosingPorts.Unlock()
+	cfg := newTestConfig(t)
+	for _, change := range changes {
+		change(cfg)
 	}
 	start(t, flags(cfg))
 	tls, err := cfg.ClientTLSInfo.ClientConfig()
@@ -64,6 +73,7 @@ func RunEtcd(t testing.TB, cfg *embed.Config) *kubernetes.Client {
 	if err != nil {
 		t.Fatal(err)
 	}
+	t.Cleanup(func() { _ = client.Close() })
 	waitUntilReady(t, client)
 	recorder := storagetesting.NewKubernetesRecorder(client.Kubernetes)
 	client.KV = storagetesting.NewKVRecorder(client.KV, recorder)
@@ -93,7 +103,7 @@ func flags(cfg *embed.Config) []string {
 }
 
 // start runs the server. If it exits before the end of the test, the test fails.
-func start(t testing.TB, flags []string) {
+func start(t T, flags []string) {
 	t.Helper()
 	program := os.Getenv("SUITE_ETCD")
 	if program == "" {
@@ -123,7 +133,7 @@ func start(t testing.TB, flags []string) {
 	})
 }
 
-func waitUntilReady(t testing.TB, client *kubernetes.Client) {
+func waitUntilReady(t T, client *kubernetes.Client) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), startTime)
 	defer cancel()
@@ -135,13 +145,13 @@ func waitUntilReady(t testing.TB, client *kubernetes.Client) {
 			return
 		}
 		if ctx.Err() != nil {
-			t.Fatalf("the server does not respond: %v", err)
+			t.Fatal("the server does not respond:", err)
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
 }
 
-func freeURLs(t testing.TB, count int) []url.URL {
+func freeURLs(t T, count int) []url.URL {
 	t.Helper()
 	urls := make([]url.URL, count)
 	for i := range urls {
