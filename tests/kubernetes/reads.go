@@ -1,4 +1,4 @@
-// Reads quiet resources at random times, beside the writes of many nodes, and reports how long the reads took.
+// Reads quiet resources at random times, and reports how long the reads took.
 package main
 
 import (
@@ -7,24 +7,12 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"strconv"
-	"strings"
 	"sync"
 	"time"
 
-	coordination "k8s.io/api/coordination/v1"
 	core "k8s.io/api/core/v1"
 	meta "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/kubernetes"
-)
-
-const (
-	leaseInterval = 10 * time.Second
-	// One pod of each node is written in this time.
-	podInterval = 50 * time.Second
-	podBytes    = 10_000
-	// A write goes to the object that has waited longest, so this many objects allow as many writes in flight.
-	objectsWritten = 200
 )
 
 // Nothing writes these. The API server has a watch of its own for each.
@@ -58,34 +46,13 @@ type readRequest struct {
 	Resources int
 	// Reads a second, of each resource.
 	Rate    float64
-	Nodes   int
 	Seconds float64
 }
 
-// measureReads prepares the objects and prints "ready". It then prints one line of JSON for each request.
+// measureReads creates a ConfigMap and prints "ready". It then prints one line of JSON for each request.
 func measureReads(client kubernetes.Interface, seed uint64) {
 	ctx := context.Background()
 	must(client.CoreV1().ConfigMaps(namespace).Create(ctx, &core.ConfigMap{ObjectMeta: meta.ObjectMeta{Name: "quiet"}}, meta.CreateOptions{}))
-	leases := make(chan *coordination.Lease, objectsWritten)
-	pods := make(chan *core.Pod, objectsWritten)
-	for number := range objectsWritten {
-		name := meta.ObjectMeta{Name: "node-" + strconv.Itoa(number)}
-		lease := &coordination.Lease{ObjectMeta: name}
-		leases <- must(client.CoordinationV1().Leases(namespace).Create(ctx, lease, meta.CreateOptions{}))
-		name.Annotations = map[string]string{"filling": strings.Repeat("x", podBytes)}
-		pod := &core.Pod{ObjectMeta: name, Spec: core.PodSpec{Containers: []core.Container{{Name: "a", Image: "a"}}}}
-		pods <- must(client.CoreV1().Pods(namespace).Create(ctx, pod, meta.CreateOptions{}))
-	}
-	renewLease := func() {
-		lease := <-leases
-		lease.Spec.RenewTime = &meta.MicroTime{Time: time.Now()}
-		leases <- must(client.CoordinationV1().Leases(namespace).Update(ctx, lease, meta.UpdateOptions{}))
-	}
-	updatePod := func() {
-		pod := <-pods
-		pod.Status.Message = time.Now().String()
-		pods <- must(client.CoreV1().Pods(namespace).UpdateStatus(ctx, pod, meta.UpdateOptions{}))
-	}
 	fmt.Println("ready")
 
 	for requests := json.NewDecoder(os.Stdin); requests.More(); {
@@ -99,23 +66,20 @@ func measureReads(client kubernetes.Interface, seed uint64) {
 		var lock sync.Mutex
 		var millis []float64
 		var loads sync.WaitGroup
-		start := func(stream int, rate float64, call func()) {
-			dice := rand.New(rand.NewPCG(seed, uint64(stream)))
-			loads.Go(func() { atRandomTimes(dice, rate, request.Seconds, call) })
-		}
-		start(-1, float64(request.Nodes)/leaseInterval.Seconds(), renewLease)
-		start(-2, float64(request.Nodes)/podInterval.Seconds(), updatePod)
 		for stream, path := range paths {
-			start(stream, request.Rate, func() {
+			read := func() {
 				started := time.Now()
 				must(client.CoreV1().RESTClient().Get().AbsPath(path).DoRaw(ctx))
 				took := time.Since(started)
 				lock.Lock()
 				defer lock.Unlock()
 				millis = append(millis, took.Seconds()*1000)
-			})
+			}
+			dice := rand.New(rand.NewPCG(seed, uint64(stream)))
+			loads.Go(func() { atRandomTimes(dice, request.Rate, request.Seconds, read) })
 		}
 		loads.Wait()
+		seed++
 		must(0, json.NewEncoder(os.Stdout).Encode(millis))
 	}
 }

@@ -1,16 +1,22 @@
 //! Compares consistent reads through kube-apiserver on three members of Holdfast and of etcd, beside the writes of many
-//! nodes. `tests/kubernetes/reads.go` makes the calls.
+//! nodes. `tests/kubernetes/reads.go` makes the reads.
+//!
+//! The writes go directly to the members. Through the API server they would saturate a machine with two cores.
 
 use std::io::{BufRead as _, BufReader, Lines, Write as _};
 use std::process::{ChildStdout, Stdio};
 use std::time::Duration;
 
+use holdfast_tests::client::Client;
 use holdfast_tests::cluster::Cluster;
 use holdfast_tests::member::{Member, Product, cpu_time};
 use holdfast_tests::ports::free_port;
+use holdfast_tests::random;
 use holdfast_tests::tools::EtcdVersion;
 use serde_json::json;
 use tempfile::TempDir;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::{KillOnDrop, Options, PLAINTEXT, load_command, programs, start_server};
 
@@ -20,6 +26,9 @@ const STORES: [(&str, Product); 2] = [
 ];
 /// As kubeadm and `kubernetes = true` set it.
 const STORE_FLAGS: [&str; 1] = ["--watch-progress-notify-interval=5s"];
+
+/// What each node writes, as in the sustained load of `bench`: a prefix, the size of a value, and the seconds between two writes.
+const WRITES: [(&str, usize, f64); 2] = [("/nodes/leases/", 500, 10.0), ("/nodes/pods/", 10_000, 50.0)];
 
 /// A verb, the number of resources, and the reads a second of each.
 type Reads = (&'static str, u32, u32);
@@ -64,22 +73,42 @@ impl ControlPlane {
         }
     }
 
-    fn measure(&mut self, (verb, resources, rate): Reads, options: &Options, total: &mut Measurement) {
+    async fn measure(&mut self, (verb, resources, rate): Reads, options: &Options, total: &mut Measurement) {
         let store_time = || self.cluster.members.iter().map(Member::cpu_time).sum::<Duration>();
         let server_time = || cpu_time(self.server.0.id());
         let (store_before, server_before) = (store_time(), server_time());
 
-        let request = json!({
-            "verb": verb, "resources": resources, "rate": rate, "nodes": options.nodes, "seconds": options.seconds,
-        });
+        let clients: Vec<Client> = self.cluster.members.iter().map(Member::client).collect();
+        let (nodes, length) = (options.nodes, Duration::from_secs(options.seconds));
+        let writers = WRITES.map(|kind| tokio::spawn(write(clients.clone(), kind, nodes, length)));
+        let request = json!({ "verb": verb, "resources": resources, "rate": rate, "seconds": options.seconds });
         writeln!(self.client.0.stdin.as_mut().expect("a pipe"), "{request}").expect("the client runs");
         let response = self.responses.next().expect("no call fails").expect("readable");
+        for writer in writers {
+            writer.await.expect("no write fails");
+        }
 
         let millis: Vec<f64> = serde_json::from_str(&response).expect("latencies");
         total.millis.extend(millis);
         total.store_time += store_time() - store_before;
         total.server_time += server_time() - server_before;
     }
+}
+
+/// Writes the keys of all nodes in turn, as a Poisson process: no write waits for another.
+async fn write(clients: Vec<Client>, (prefix, bytes, interval): (&str, usize, f64), nodes: u32, length: Duration) {
+    let (start, mut rng) = (Instant::now(), random::generator(bytes as u64));
+    let (mut due, mut calls) = (start, JoinSet::new());
+    for (node, client) in (0..nodes).cycle().zip(clients.into_iter().cycle()) {
+        due += Duration::from_secs_f64((1.0 - rng.f64()).ln().abs() * interval / f64::from(nodes));
+        if due > start + length {
+            break;
+        }
+        tokio::time::sleep_until(due).await;
+        let key = format!("{prefix}{node}");
+        calls.spawn(async move { client.put(key, vec![b'v'; bytes]).await.expect("a put") });
+    }
+    calls.join_all().await;
 }
 
 /// Measures both stores in alternation, and prints a table.
@@ -101,7 +130,7 @@ pub(crate) async fn compare(release: &str, rounds: usize, options: &Options) {
         for round in 0..rounds {
             for turn in 0..STORES.len() {
                 let which = (round + turn) % STORES.len();
-                planes[which].measure(reads, options, &mut totals[which]);
+                planes[which].measure(reads, options, &mut totals[which]).await;
             }
         }
         for ((store, _), mut total) in STORES.into_iter().zip(totals) {
