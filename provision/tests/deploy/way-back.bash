@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # The scenarios of deploy/chains that follow the guide's way to etcd, for stores that provision has created.
 #
-# db-4 has Debian's Patroni, and db-5 the latest one and an API server. Each Patroni leads its own scope. The writer
-# creates an object through the API server, and a row in each database.
+# db-4 and db-5 have the latest Patroni, as the guide asks, and db-5 an API server. Each Patroni leads its own scope. The
+# writer creates an object through the API server, and a row in each database.
 
 chain way-back \
     kubernetes_and_patroni_are_served \
@@ -24,12 +24,13 @@ kubernetes_and_patroni_are_served() {
     operate 0 "To connect an application, copy its directory" "provision deploy cluster.toml"
     reinstall db-4 db-5
 
-    # The latest Patroni runs with Debian's Python and libraries.
-    rm -r "$WORK/db-5/usr/lib/python3/dist-packages/patroni"*
-    cp -r "$TARGET_DIR"/patroni/lib/python*/site-packages/patroni{,-*.dist-info} "$WORK/db-5/usr/lib/python3/dist-packages"
-    install -m 0755 <(printf '#!/bin/sh\nexec python3 -m patroni "$@"\n') "$WORK/db-5/usr/bin/patroni"
-    install -m 0755 <(printf '#!/usr/bin/python3\nfrom patroni.ctl import ctl\nctl()\n') "$WORK/db-5/usr/bin/patronictl"
     for node in db-4 db-5; do
+        # The latest Patroni runs with Debian's Python and libraries.
+        rm -r "$WORK/$node/usr/lib/python3/dist-packages/patroni"*
+        cp -r "$TARGET_DIR"/patroni/lib/python*/site-packages/patroni{,-*.dist-info} "$WORK/$node/usr/lib/python3/dist-packages"
+        install -m 0755 <(printf '#!/bin/sh\nexec python3 -m patroni "$@"\n') "$WORK/$node/usr/bin/patroni"
+        install -m 0755 <(printf '#!/usr/bin/python3\nfrom patroni.ctl import ctl\nctl()\n') "$WORK/$node/usr/bin/patronictl"
+
         copy_files "${SCOPE_OF[$node]}" "$node" /etc/patroni/holdfast
         patroni_config "$node" | sed "s/orders/${SCOPE_OF[$node]}/" >"$WORK/$node/etc/patroni/config.yml"
         on "$node" sh -c 'chown -R postgres: /etc/patroni/holdfast && systemctl start patroni && patroni --version'
