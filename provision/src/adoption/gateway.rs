@@ -79,7 +79,7 @@ pub(super) fn check(spec: &Spec, consents: &[Consent], output: &Output) -> Resul
                 issue.args(["--common-name", "", "--validity", "1825d"]),
             ))
             .hint(Hint::text(
-                "restart the application with both, and run this again a minute later",
+                "restart the application with both, and run this again a minute later; Patroni must be later than 4.1.0",
             ))
     })
 }

@@ -74,10 +74,16 @@ pub(super) fn to_etcd(
         to: Some(program),
         level,
     };
-    match switch.run(global, arguments, spec, &format!("etcd {version} ({program})"), output)? {
-        Some(exit) => Ok(exit),
-        None => report_etcd(&endpoint, true, output),
+    if let Some(exit) = switch.run(global, arguments, spec, &format!("etcd {version} ({program})"), output)? {
+        return Ok(exit);
     }
+
+    // etcd reports no incarnation, so `status` does not count the earlier backups as those of its store.
+    if let Err(error) = backup::before_change(global, &endpoint, paths::SERVER_BINARY.as_ref(), output) {
+        let text = format!("the first backup of etcd has failed: {error}");
+        output.log(StepStatus::Warning, PHASE, &text, json!({}));
+    }
+    report_etcd(&endpoint, true, output)
 }
 
 pub(super) fn to_holdfast(

@@ -3,7 +3,7 @@
 //! "Which backup is restored" in `docs/concepts/stored-data.md` has these rules for operators.
 
 use super::lineage::Lineage;
-use crate::backup::stored::{BackupMeta, Incarnation, UnixTime};
+use crate::backup::stored::{BackupMeta, BaseBackup, Incarnation, UnixTime};
 use crate::command::{Hint, shell_command};
 
 /// A restore raises the revision by this step if it cannot use the time: a week at 1,500 writes a second.
@@ -85,11 +85,26 @@ impl Incarnation {
         self.id.cluster == other.id.cluster && self.id.incarnation.is_some() != other.id.incarnation.is_some()
     }
 
+    /// Whether its log archive can be restored up to the newest backup of `other`, or beyond. The index alone does not show
+    /// that, because a restore begins a new log.
+    fn has_archived(&self, other: &Incarnation) -> bool {
+        let Some(BaseBackup { meta, .. }) = other.newest_backup() else {
+            return false;
+        };
+        self.chains.iter().any(|chain| {
+            let head = chain.head();
+            let is_later = meta.log_index.is_some_and(|index| head.last >= index) && head.end() >= meta.started();
+            is_later && !self.starts_of(chain).is_empty()
+        })
+    }
+
     /// Whether nobody can mean `earlier` any more. A member that has started empty replaces nothing, nor does a copy of
     /// a cluster that kept running.
     fn replaces(&self, earlier: &Incarnation) -> bool {
         if self.shares_log_with(earlier) {
-            return (self.revision(), self.id) > (earlier.revision(), earlier.id);
+            // After a return from etcd, only the archive has the writes until the next backup.
+            let rank = |own: &Incarnation, other| (own.has_archived(other), own.revision(), own.id);
+            return rank(self, earlier) > rank(earlier, self);
         }
         self.follows(earlier) && self.is_restored() && earlier.has_ended_by(self.start())
     }

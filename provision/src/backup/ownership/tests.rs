@@ -124,6 +124,25 @@ fn catalog_does_not_treat_running_cluster_as_replaced_by_its_restored_copy() {
 }
 
 #[test]
+fn backup_of_etcd_is_chosen_unless_the_archive_has_gone_beyond_it() {
+    let of_etcd = StoragePrefix {
+        incarnation: None,
+        ..id(800)
+    };
+    // The index and the time of etcd's backup, and whether it has the newest data.
+    for (index, second, is_newest) in [(1050, 1050, false), (1150, 1150, true), (7, 1150, true)] {
+        let mut backup = base(index, second, &[id(800)]);
+        backup.meta.revision = 2000;
+        let all = [
+            incarnation(800, vec![base(1005, 1005, &[])], &segments(1010..=1100)),
+            Incarnation::new(of_etcd, vec![backup], Vec::new(), UnixTime(3000)),
+        ];
+        let found = Vec::from_iter(candidates(&all, "c").iter().map(|candidate| candidate.id));
+        assert_eq!(found, [if is_newest { of_etcd } else { id(800) }], "{index}");
+    }
+}
+
+#[test]
 fn slow_clock_does_not_let_a_copy_replace_its_running_source() {
     for now in [0, 900, 1090, 1200, 1490, 3000] {
         let mut copy = vec![base(5, 1105, &[id(800)])];

@@ -17,6 +17,7 @@ use crate::diagnosis::DiskLoss;
 use crate::diagnosis::observation::Observed;
 use crate::host::disk::backup_place::is_on_data_disk;
 use crate::host::maintenance::{self, ArchiveState};
+use crate::host::server::etcd_drop_in;
 use crate::host::unit_state;
 use crate::pki::{self, CertDir};
 use crate::progress::ProgressLine;
@@ -29,7 +30,7 @@ const ARCHIVE_AGE_MAX: Duration = Duration::from_secs(180);
 
 pub(super) struct Stored {
     span: Observed<TimeRange>,
-    /// Whether the member's incarnation, or this host's first backup of it, is recent.
+    /// Whether the member's incarnation, or this host's first backup of it, is recent. Under etcd no archive will begin.
     is_new: bool,
     /// Whether all backups share the data's disk.
     pub(super) has_one_disk: bool,
@@ -72,7 +73,7 @@ pub(super) fn list(spec: &Spec, listings: &Listings) -> Observed<Stored> {
     let age = began.map(|time| UnixTime::now().since(time));
     Ok(Stored {
         span: restorable_span(spec, current, now),
-        is_new: age.is_some_and(|age| age < ARCHIVE_AGE_MAX),
+        is_new: age.is_some_and(|age| age < ARCHIVE_AGE_MAX) && !etcd_drop_in::exists(),
         has_one_disk,
         loss,
         ca: current.and_then(ca_in_bucket),
